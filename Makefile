@@ -91,7 +91,7 @@ lint: ## vet, staticcheck, gofmt, buf lint
 
 AGAINST ?= main
 .PHONY: breaking
-breaking: ## compare the protos with those of an earlier commit: AGAINST=main, and the Go API of pkg/ with the first release
+breaking: ## compare the protos with those of an earlier commit: AGAINST=main, and the Go API of pkg/ with each release
 	$(TOOL) buf breaking --against '.git#ref=$(shell git rev-parse $(AGAINST))'
 	@GO="$(GO)" .ci/api
 

@@ -24,8 +24,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// storageFormats are the formats that releases have written, each with a commit that writes it. See
-// docs/upgrade.md.
+// storageFormats are the formats that releases have written, each with its first commit, and with the
+// releases that write it. See docs/upgrade.md.
 var storageFormats = []struct {
 	format  int
 	commit  string
@@ -35,6 +35,7 @@ var storageFormats = []struct {
 	{2, "348c790cb1a222f8fec6ededfa69ff7230c9c05e", true},
 	{3, "31b10281e7bdca892748d6c96d2ed02ad6cbb559", true},
 	{4, "15fc5afddf4cc01e6ececebe4d56bf5fb78efdb9", false},
+	{4, "c4a26b8c244463027a4af138e163b1541c9fdd2a", false},
 }
 
 // Files that users of the first release have written.
@@ -89,7 +90,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	t.Parallel()
 	for _, f := range storageFormats {
-		t.Run(fmt.Sprint("format ", f.format), func(t *testing.T) {
+		t.Run(fmt.Sprintf("format %d of %.7s", f.format, f.commit), func(t *testing.T) {
 			u := newUpgrade(t, released(t, f.commit))
 			began := time.Now()
 			u.fill()
