@@ -24,6 +24,7 @@ import (
 	"github.com/go-jose/go-jose/v4"
 
 	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/redial"
 )
 
 const (
@@ -82,15 +83,15 @@ func New(cfg Config) (*Provider, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	transport := http.DefaultTransport.(*http.Transport).Clone()
+	conf := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
 		pool, err := capool.Read(cfg.CAFile)
 		if err != nil {
 			return nil, err
 		}
-		transport.TLSClientConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
+		conf.RootCAs = pool
 	}
-	transport.ResponseHeaderTimeout = askTimeout
+	transport := redial.New(conf, func(t *http.Transport) { t.ResponseHeaderTimeout = askTimeout })
 	return &Provider{cfg: cfg, client: &http.Client{Transport: bounded{transport}}}, nil
 }
 
@@ -110,18 +111,11 @@ func (p *Provider) Ask(ctx context.Context) error {
 func (p *Provider) Close() { p.client.CloseIdleConnections() }
 
 // bounded limits the size of answers.
-type bounded struct{ http.RoundTripper }
-
-// CloseIdleConnections is for http.Client.
-func (b bounded) CloseIdleConnections() {
-	if t, ok := b.RoundTripper.(*http.Transport); ok {
-		t.CloseIdleConnections()
-	}
-}
+type bounded struct{ *redial.Transport }
 
 // RoundTrip implements http.RoundTripper.
 func (b bounded) RoundTrip(r *http.Request) (*http.Response, error) {
-	resp, err := b.RoundTripper.RoundTrip(r)
+	resp, err := b.Transport.RoundTrip(r)
 	if err == nil {
 		resp.Body = http.MaxBytesReader(nil, resp.Body, maxAnswer)
 	}

@@ -1,7 +1,9 @@
 package login_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/login/logintest"
+	"github.com/fanout-io/fanout/internal/redial/redialtest"
 )
 
 // provider returns a provider whose clock is ahead by a number of seconds.
@@ -160,4 +163,24 @@ func TestFlow(t *testing.T) {
 	if _, who, err := p.FinishDevice(t.Context(), d); err != nil || who.Name != "carol@example.com" {
 		t.Errorf("with a device: %+v, %v", who, err)
 	}
+}
+
+// TestDeadConnection: a connection to the issuer that gives no more answers is not used again.
+func TestDeadConnection(t *testing.T) {
+	t.Parallel()
+	s := redialtest.New(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprintf(w, `{"issuer":%[1]q,"jwks_uri":%[1]q,"token_endpoint":%[1]q,"access_token":"a"}`, "https://"+r.Host)
+	}))
+	p, err := login.New(login.Config{Issuer: s.URL, CAFile: s.CAFile})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	s.Recovers(t, func(ctx context.Context) error {
+		if _, _, err := p.Refresh(ctx, "token"); errors.Is(err, login.ErrUnavailable) {
+			return err
+		}
+		return nil // an answer without an ID token
+	})
 }

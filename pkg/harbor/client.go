@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/redial"
 )
 
 const (
@@ -73,8 +74,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		conf.RootCAs = pool
 	}
-	c.http.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: conf,
-		ForceAttemptHTTP2: true, IdleConnTimeout: 30 * time.Second}
+	c.http.Transport = redial.New(conf)
 	return c, nil
 }
 

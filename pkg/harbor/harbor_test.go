@@ -1,12 +1,14 @@
 package harbor_test
 
 import (
+	"context"
 	"net/http/httptest"
 	"os"
 	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/fanout-io/fanout/internal/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
@@ -66,4 +68,18 @@ func TestAgentRights_Docs(t *testing.T) {
 			t.Errorf("docs/install.md lacks the right %s", r)
 		}
 	}
+}
+
+// TestDeadConnection: a connection that gives no more answers is not used again.
+func TestDeadConnection(t *testing.T) {
+	t.Parallel()
+	h := harbortest.New(harbortest.Config{})
+	t.Cleanup(h.Close)
+	s := redialtest.New(t, h)
+	c, err := harbor.New(harbor.Config{URL: s.URL, CAFile: s.CAFile})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	s.Recovers(t, func(ctx context.Context) error { _, err := c.Projects(ctx); return err })
 }

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/redial"
 	"github.com/fanout-io/fanout/pkg/registry/internal/embedded"
 )
 
@@ -119,10 +121,10 @@ func (e *Embedded) Client(cfg Config) (*Client, error) {
 	}
 	_, addr, _ := strings.Cut(cfg.URL, "://")
 	cfg.URL = "http://" + addr // in memory there is no TLS
-	t := newHTTPTransport(nil)
-	t.Proxy = nil
-	t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.r.Dial(ctx) }
-	cfg.Transport = t
+	cfg.Transport = redial.New(nil, forBlobs, func(t *http.Transport) {
+		t.Proxy = nil
+		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.r.Dial(ctx) }
+	})
 	return New(cfg)
 }
 

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/redial"
 )
 
 // outbound is the innermost transport: every request to the registry, its token service and the targets of
@@ -50,24 +50,15 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 		}
 		conf.RootCAs = pool
 	}
-	return newHTTPTransport(conf), nil
+	return redial.New(conf, forBlobs), nil
 }
 
-func newHTTPTransport(conf *tls.Config) *http.Transport {
-	return &http.Transport{
-		Proxy:               http.ProxyFromEnvironment,
-		DialContext:         (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-		TLSClientConfig:     conf,
-		TLSHandshakeTimeout: 10 * time.Second,
-		ForceAttemptHTTP2:   true,
-		MaxIdleConns:        64,
-		MaxIdleConnsPerHost: 64,
-		IdleConnTimeout:     30 * time.Second,
-		WriteBufferSize:     256 << 10,
-		ReadBufferSize:      64 << 10,
-		// A blob is stored as received; a compressed response would have another digest.
-		DisableCompression: true,
-	}
+// forBlobs sets up connections for many large requests at once.
+func forBlobs(t *http.Transport) {
+	t.MaxIdleConns, t.MaxIdleConnsPerHost = 64, 64
+	t.WriteBufferSize, t.ReadBufferSize = 256<<10, 64<<10
+	// A blob is stored as received; a compressed response would have another digest.
+	t.DisableCompression = true
 }
 
 func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.opentelemetry.io/contrib/exporters/autoexport"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -73,11 +72,12 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	if !Wanted(cfg.Lookup) {
 		return nil, nil
 	}
-	to, err := autoexport.NewSpanExporter(ctx)
+	open := func() (sdktrace.SpanExporter, error) { return openExporter(context.WithoutCancel(ctx), cfg.Lookup) }
+	to, err := open()
 	if err != nil {
 		return nil, fmt.Errorf("setting up traces: %w", err)
 	}
-	return newTracer(ctx, cfg, to), nil
+	return newTracer(ctx, cfg, &reopening{open: open, to: to}), nil
 }
 
 func newTracer(ctx context.Context, cfg Config, to sdktrace.SpanExporter) *Tracer {

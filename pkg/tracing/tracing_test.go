@@ -19,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.uber.org/goleak"
 
+	"github.com/fanout-io/fanout/internal/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 
@@ -287,6 +288,39 @@ func TestCollectorHangs(t *testing.T) {
 		if strings.Contains(log.String(), secret) {
 			t.Errorf("%s is in the log:\n%s", secret, log)
 		}
+	}
+}
+
+// TestDeadConnection: a connection to the collector that gives no more answers is not used again.
+func TestDeadConnection(t *testing.T) {
+	for _, protocol := range []string{"http/protobuf", "grpc"} {
+		t.Run(protocol, func(t *testing.T) {
+			var taken atomic.Int64
+			s := redialtest.New(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				if protocol == "grpc" {
+					w.Header().Set("Content-Type", "application/grpc")
+					w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
+					_, _ = w.Write(make([]byte, 5)) // an empty message
+				}
+				taken.Add(1)
+			}))
+			for key, value := range map[string]string{
+				"OTEL_EXPORTER_OTLP_ENDPOINT": s.URL, "OTEL_EXPORTER_OTLP_CERTIFICATE": s.CAFile,
+				"OTEL_EXPORTER_OTLP_PROTOCOL": protocol, "OTEL_BSP_SCHEDULE_DELAY": "20", "OTEL_BSP_EXPORT_TIMEOUT": "500",
+			} {
+				t.Setenv(key, value)
+			}
+			tracer, err := tracing.New(t.Context(), tracing.Config{Lookup: os.LookupEnv})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer tracer.Close()
+			await(t, "a span that is sent", func() bool { delivery(tracer, someParent); _, n := tracer.Counts(); return n > 0 })
+			s.FailOver()
+			before := taken.Load() + 1 // one request may be under way
+			await(t, "a span after the failover", func() bool { delivery(tracer, someParent); return taken.Load() > before })
+		})
 	}
 }
 

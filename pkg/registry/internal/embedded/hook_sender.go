@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/redial"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
@@ -57,7 +58,7 @@ type hookRequest struct {
 }
 
 func newHookSender(cfg Config, log *slog.Logger) *hookSender {
-	transport := &http.Transport{IdleConnTimeout: 30 * time.Second}
+	transport := redial.New(nil, func(t *http.Transport) { t.Proxy = nil })
 	return &hookSender{
 		url: cfg.HookURL, secret: cfg.HookSecret, notify: cfg.Notify, log: log,
 		queue:  make(chan hookEvent, hookQueue),

@@ -1,0 +1,83 @@
+// Package redial has the HTTP transport for clients that keep connections open.
+//
+// A connection can die without being closed, such as when a load balancer fails over. HTTP/2 then sends every later
+// request into it, and HTTP/1.1 tries its idle connections one by one. So after a request has failed, later requests
+// use new connections.
+//
+// Requests that are under way keep their connection, and end by their own timeouts. So a slow connection is never
+// closed. The pings of HTTP/2 can't promise that, since they wait behind the data.
+package redial
+
+import (
+	"crypto/tls"
+	"io"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+// Transport is an http.RoundTripper. It is safe for concurrent use.
+type Transport struct {
+	newPool func() *http.Transport
+	pool    atomic.Pointer[http.Transport]
+}
+
+// New returns a transport that uses the proxy of the environment. conf may be nil. Each change is applied to the
+// settings of every pool of connections.
+func New(conf *tls.Config, changes ...func(*http.Transport)) *Transport {
+	t := &Transport{newPool: func() *http.Transport {
+		pool := &http.Transport{
+			Proxy:               http.ProxyFromEnvironment,
+			DialContext:         (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
+			TLSClientConfig:     conf.Clone(),
+			TLSHandshakeTimeout: 10 * time.Second,
+			ForceAttemptHTTP2:   true,
+			// These two close what remains of a replaced pool, also if the server reads nothing any more.
+			IdleConnTimeout: 30 * time.Second,
+			HTTP2:           &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute},
+		}
+		for _, change := range changes {
+			change(pool)
+		}
+		return pool
+	}}
+	t.pool.Store(t.newPool())
+	return t
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
+	pool := t.pool.Load()
+	resp, err := pool.RoundTrip(req)
+	if err != nil {
+		t.replace(pool)
+		return nil, err
+	}
+	resp.Body = &body{resp.Body, t, pool}
+	return resp, nil
+}
+
+// CloseIdleConnections closes the connections without a request.
+func (t *Transport) CloseIdleConnections() { t.pool.Load().CloseIdleConnections() }
+
+// replace replaces a pool in which a request has failed, unless that was done before.
+func (t *Transport) replace(pool *http.Transport) {
+	t.pool.CompareAndSwap(pool, t.newPool())
+	pool.CloseIdleConnections()
+}
+
+// body notices a connection that dies during a response.
+type body struct {
+	io.ReadCloser
+	transport *Transport
+	pool      *http.Transport
+}
+
+func (b *body) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && err != io.EOF {
+		b.transport.replace(b.pool)
+	}
+	return n, err
+}

@@ -1,0 +1,66 @@
+package tracing
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"sync"
+
+	"go.opentelemetry.io/contrib/exporters/autoexport"
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+)
+
+// openExporter returns the exporter that the environment selects, with connections of its own.
+func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdktrace.SpanExporter, error) {
+	get := func(key string) string { v, _ := lookup(key); return v }
+	const overHTTP = "http/protobuf"
+	if cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp" &&
+		cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP) == overHTTP {
+		// Without this option, all exporters of the process share their connections.
+		return otlptracehttp.New(ctx, otlptracehttp.WithProxy(http.ProxyFromEnvironment))
+	}
+	return autoexport.NewSpanExporter(ctx)
+}
+
+// reopening replaces an exporter that has failed. Its connection may have died without being closed, and HTTP/2 and
+// gRPC would keep using it. It is safe for concurrent use.
+type reopening struct {
+	open func() (sdktrace.SpanExporter, error)
+
+	mu     sync.Mutex
+	to     sdktrace.SpanExporter
+	closed bool
+}
+
+// ExportSpans implements sdktrace.SpanExporter.
+func (r *reopening) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
+	r.mu.Lock()
+	to := r.to
+	r.mu.Unlock()
+	err := to.ExportSpans(ctx, spans)
+	if err != nil {
+		r.reopen(ctx)
+	}
+	return err
+}
+
+func (r *reopening) reopen(ctx context.Context) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return
+	}
+	if next, err := r.open(); err == nil { // otherwise the old one is better than none
+		_ = r.to.Shutdown(ctx) // it has nothing left to send
+		r.to = next
+	}
+}
+
+// Shutdown implements sdktrace.SpanExporter.
+func (r *reopening) Shutdown(ctx context.Context) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closed = true
+	return r.to.Shutdown(ctx)
+}
