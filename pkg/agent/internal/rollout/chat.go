@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,9 +24,18 @@ type chat struct {
 	sign func(address, secret string, now time.Time) string
 	// check returns an error if an answer with a status of 2xx means that the message was refused.
 	check func(answer []byte) error
+	// perMinute is how many requests the service takes in a minute; 0: not known. DingTalk blocks a bot that sends more
+	// for ten minutes.
+	perMinute int
 }
 
-// refusal is the error for a message that a chat doesn't take.
+// errBusy means that a chat takes no message now, whatever its text.
+var errBusy = errors.New("the service is busy, or limits the rate of messages")
+
+// busyCodes are the codes for errBusy. Feishu has 11232 and 230020, WeCom 45009, and DingTalk the longer ones.
+var busyCodes = []int{-1, 11232, 230020, 45009, 130101, 410100, 660026}
+
+// refusal is the error for a message that a chat doesn't take. Its text may be the reason.
 type refusal string
 
 func (r refusal) Error() string { return "refused: " + string(r) }
@@ -56,7 +66,7 @@ var chats = map[string]chat{
 			}
 			return out
 		},
-		check: checkCode,
+		check: checkCode, perMinute: 100,
 	},
 	"dingtalk": {
 		body: func(text, _ string, _ time.Time) any {
@@ -74,14 +84,14 @@ var chats = map[string]chat{
 			u.RawQuery = q.Encode()
 			return u.String()
 		},
-		check: checkCode,
+		check: checkCode, perMinute: 20,
 	},
 	"wecom": {
 		body: func(text, _ string, _ time.Time) any {
 			text = strings.ReplaceAll(text, "<@", "< @") // or it mentions a user
 			return object{"msgtype": "text", "text": object{"content": text}}
 		},
-		check: checkCode,
+		check: checkCode, perMinute: 20,
 	},
 	"teams": {
 		body: func(text, _ string, _ time.Time) any {
@@ -93,7 +103,10 @@ var chats = map[string]chat{
 			return object{"type": "message", "attachments": []object{{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}}}
 		},
 		check: func(answer []byte) error {
-			if bytes.Contains(answer, []byte("returned HTTP error")) {
+			switch {
+			case bytes.Contains(answer, []byte("returned HTTP error 429")):
+				return errBusy
+			case bytes.Contains(answer, []byte("returned HTTP error")):
 				return refusal(oneLine(string(answer)))
 			}
 			return nil
@@ -117,7 +130,11 @@ func checkCode(answer []byte) error {
 		return errors.New("the answer has no code, so it is not from the service")
 	}
 	for _, code := range []*int{doc.Code, doc.StatusCode, doc.ErrCode} {
-		if code != nil && *code != 0 {
+		switch {
+		case code == nil || *code == 0:
+		case slices.Contains(busyCodes, *code):
+			return fmt.Errorf("%w: code %d", errBusy, *code)
+		default:
 			return refusal(fmt.Sprintf("code %d, %s", *code, oneLine(doc.Msg+doc.ErrMsg)))
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -19,6 +21,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -169,6 +172,107 @@ func TestChats_Refused(t *testing.T) {
 	})
 }
 
+// converse sends numbered messages to a chat for an hour. answer returns the status and the body for each request.
+func converse(t *testing.T, format string, messages int, answer func(number int, text string) (int, string)) {
+	n := &notifier{
+		to: config.Notify{URL: "http://chat", Format: format}, secret: func() (string, error) { return "", nil },
+		Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
+		Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+		Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
+			text, _ := io.ReadAll(r.Body)
+			number, _ := strconv.Atoi(strings.Split(string(text), "#")[1])
+			status, body := answer(number, string(text))
+			return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}, nil
+		})},
+	}
+	for i := range messages {
+		n.Add(cloudEvent{ID: strconv.Itoa(i)}, "#"+strconv.Itoa(i)+"#")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	n.Run(ctx)
+}
+
+// TestChats_Order: after a chat has taken nothing for a while, all messages arrive in their order, and say that they
+// are late.
+func TestChats_Order(t *testing.T) {
+	for _, tc := range []struct {
+		format string
+		status int
+		body   string
+	}{
+		{"dingtalk", 200, `{"errcode":130101,"errmsg":"send too fast"}`}, {"dingtalk", 200, `{"errcode":7,"errmsg":"a new code"}`},
+		{"wecom", 200, `{"errcode":45009}`}, {"feishu", 200, `{"code":11232}`}, {"feishu", 400, `{"code":11232}`},
+		{"feishu", 200, `{"code":19021,"msg":"sign match fail"}`}, {"slack", 429, "rate_limited"},
+		{"teams", 200, "Microsoft Teams endpoint returned HTTP error 429"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var got []int
+			until := time.Now().Add(10 * time.Minute)
+			converse(t, tc.format, 7, func(number int, text string) (int, string) {
+				if len(got) == 2 && time.Now().Before(until) {
+					return tc.status, tc.body
+				}
+				if late := strings.Contains(text, "Delayed since 00:00:00 UTC"); late != (len(got) >= 2) {
+					t.Errorf("%s %s: %s", tc.format, tc.body, text)
+				}
+				got = append(got, number)
+				return 200, `{"code":0}`
+			})
+			if !slices.Equal(got, []int{0, 1, 2, 3, 4, 5, 6}) {
+				t.Errorf("%s %s: the chat shows %v", tc.format, tc.body, got)
+			}
+		})
+	}
+}
+
+// TestChats_Passed: a message that later ones have passed is never sent, also if the chat would take it then.
+func TestChats_Passed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var got []int
+		converse(t, "wecom", 4, func(number int, _ string) (int, string) {
+			if number < 2 && len(got) == 0 {
+				return 200, `{"errcode":40058,"errmsg":"invalid text"}`
+			}
+			got = append(got, number)
+			return 200, `{"errcode":0}`
+		})
+		if !slices.Equal(got, []int{2, 3}) {
+			t.Errorf("the chat shows %v", got)
+		}
+	})
+}
+
+// TestChats_Rate: DingTalk gets at most 20 messages in any minute, and no fewer than necessary.
+func TestChats_Rate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var times []time.Time
+		converse(t, "dingtalk", 50, func(int, string) (int, string) {
+			if times = append(times, time.Now()); len(times) > 20 && time.Since(times[len(times)-21]) <= time.Minute {
+				t.Errorf("request %d exceeds the limit", len(times))
+			}
+			return 200, `{"errcode":0}`
+		})
+		if len(times) != 50 || times[49].Sub(times[0]) > 3*time.Minute {
+			t.Errorf("%d messages in %v", len(times), times[len(times)-1].Sub(times[0]))
+		}
+	})
+}
+
+// TestDeadConnection: gates and notifications never meet a connection that died since their last request.
+func TestDeadConnection(t *testing.T) {
+	t.Parallel()
+	s := redialtest.New(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	client := newCheckClient(nil)
+	client.Transport.(*allowedTransport).RoundTripper.(*http.Transport).TLSClientConfig = s.Client().Transport.(*http.Transport).TLSClientConfig
+	for range 2 {
+		if passed, detail := ask(t.Context(), client, s.URL, 20*time.Second); !passed {
+			t.Fatal(detail)
+		}
+		s.FailOver()
+	}
+}
+
 // TestChats_Configured: the configuration has the same formats.
 func TestChats_Configured(t *testing.T) {
 	t.Parallel()
@@ -241,7 +345,7 @@ func TestMessages(t *testing.T) {
 	long := strings.Repeat("页", 600)
 	r := &catalogv1.Rollout{Id: strings.Repeat("r", 64), Phase: catalog.RolloutPaused, Items: []*catalogv1.RolloutItem{{Repository: long, Tag: "1"}}}
 	m := messageOf(Step{Kind: "paused", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, time.Now())
-	if len(m) > 2048 || strings.Count(m, "\n") != 3 {
+	if len(m+"\nDelayed since 00:00:00 UTC") > 2048 || strings.Count(m, "\n") != 3 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 	r.Release, r.Items[0].Repository = &catalogv1.ReleaseFile{Name: "shop", Version: "2.4.1"}, "prod/web"

@@ -38,8 +38,10 @@ const (
 	maxAnswer = 4 << 10
 	// noticeBackoffMax bounds the wait between two attempts.
 	noticeBackoffMax = time.Minute
-	// maxRefusals is how often a message is repeated before others in a chat. It may be the text that the chat refuses.
-	maxRefusals = 3
+	// maxRefusals is how often a chat may refuse a message before the next ones are tried, at most maxPassed at a time.
+	maxRefusals, maxPassed = 3, 4
+	// lateAfter is how long a message may wait before it says how old it is.
+	lateAfter = time.Minute
 )
 
 // cloudEvent is a CloudEvent 1.0 in its structured form.
@@ -59,8 +61,6 @@ type notice struct {
 	event   cloudEvent
 	message string
 	since   time.Time
-	// refusals is how often a chat has answered that it doesn't take the message.
-	refusals int
 }
 
 // notifier sends events to one address, in their order: the next one waits until the address accepts the event, or
@@ -73,6 +73,8 @@ type notifier struct {
 	Count  *prometheus.CounterVec
 	// store keeps the messages that wait for a chat; nil: they are not kept. See waiting.go.
 	store func([]waiting) error
+	// requests has the ends of the last requests to a chat with a rate limit. Only Run uses it.
+	requests []time.Time
 
 	mu    sync.Mutex
 	queue []notice
@@ -134,14 +136,11 @@ func (n *notifier) Add(e cloudEvent, message string) {
 	}
 }
 
-// first returns the event to send next.
-func (n *notifier) first() (notice, bool) {
+// first returns the events to send next, at most so many.
+func (n *notifier) first(most int) []notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.queue) == 0 {
-		return notice{}, false
-	}
-	return n.queue[0], true
+	return slices.Clone(n.queue[:min(most, len(n.queue))])
 }
 
 // done removes the first event, unless it was dropped meanwhile.
@@ -154,19 +153,11 @@ func (n *notifier) done(id string) {
 	}
 }
 
-// refuse notes that a chat doesn't take the first message. Others go first if that happens again and again.
-func (n *notifier) refuse(id string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if len(n.queue) == 0 || n.queue[0].event.ID != id {
-		return
-	}
-	first := n.queue[0]
-	if first.refusals++; first.refusals%maxRefusals == 0 {
-		n.queue = append(n.queue[1:], first)
-		return
-	}
-	n.queue[0] = first
+// drop gives up the first event.
+func (n *notifier) drop(id string, reason error) {
+	n.Count.WithLabelValues("dropped").Inc()
+	n.Logger.Warn("dropped a notification that could not be sent", "address", loggable(n.to), "id", id, "error", reason)
+	n.done(id)
 }
 
 // Run sends events until ctx ends. What waits then is dropped, since the next root begins an hour back. A chat keeps it.
@@ -179,9 +170,13 @@ func (n *notifier) Run(ctx context.Context) {
 		defer n.mu.Unlock()
 		n.queue = nil
 	}()
-	for failures := 0; ; {
-		next, ok := n.first()
-		if !ok {
+	for failures, refusals := 0, 0; ; {
+		most := 1
+		if refusals >= maxRefusals {
+			most += maxPassed
+		}
+		next := n.first(most)
+		if len(next) == 0 {
 			select {
 			case <-ctx.Done():
 				return
@@ -189,11 +184,9 @@ func (n *notifier) Run(ctx context.Context) {
 			}
 			continue
 		}
-		err := n.send(ctx, next)
+		err := n.sendOneOf(ctx, next)
 		if err == nil {
-			n.Count.WithLabelValues("sent").Inc()
-			failures = 0
-			n.done(next.event.ID)
+			failures, refusals = 0, 0
 			continue
 		}
 		if ctx.Err() != nil {
@@ -201,23 +194,59 @@ func (n *notifier) Run(ctx context.Context) {
 		}
 		wait := work.Delay(failures, noticeBackoffMax, 0)
 		failures++
-		if time.Since(next.since) > noticeAge {
-			n.Count.WithLabelValues("dropped").Inc()
-			n.Logger.Warn("dropped a notification that could not be sent", "address", loggable(n.to), "id", next.event.ID,
-				"error", err)
-			n.done(next.event.ID)
+		if errors.As(err, new(refusal)) {
+			refusals++
+		}
+		if id := next[0].event.ID; time.Since(next[0].since) > noticeAge {
+			n.drop(id, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", next.event.ID, "error", err,
-				"retry_in", wait)
-			if errors.As(err, new(refusal)) {
-				n.refuse(next.event.ID)
-			}
+			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", id, "error", err, "retry_in", wait)
 		}
 		if !work.Sleep(ctx, wait) {
 			return
 		}
 	}
+}
+
+// sendOneOf sends the first of some events that is not refused. If a chat takes a message right after it has refused
+// others, their texts were the reason. They are dropped, since a message must never arrive after a later one.
+func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
+	var refused []error
+	for _, x := range list {
+		err := n.sendPaced(ctx, x)
+		if errors.As(err, new(refusal)) {
+			refused = append(refused, err)
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		for i, reason := range refused {
+			n.drop(list[i].event.ID, reason)
+		}
+		n.Count.WithLabelValues("sent").Inc()
+		n.done(x.event.ID)
+		return nil
+	}
+	return refused[0]
+}
+
+// sendPaced sends an event as soon as the rate limit of the chat allows it.
+func (n *notifier) sendPaced(ctx context.Context, next notice) error {
+	limit := chats[n.to.Format].perMinute
+	if limit == 0 {
+		return n.send(ctx, next)
+	}
+	if len(n.requests) == limit {
+		if !work.Sleep(ctx, time.Until(n.requests[0].Add(time.Minute+time.Second))) {
+			return ctx.Err()
+		}
+		n.requests = n.requests[1:]
+	}
+	err := n.send(ctx, next)
+	n.requests = append(n.requests, time.Now())
+	return err
 }
 
 func (n *notifier) send(ctx context.Context, next notice) error {
@@ -233,6 +262,9 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	var content any = next.event
 	if c, isChat := chats[n.to.Format]; isChat {
 		now := time.Now()
+		if now.Sub(next.since) > lateAfter { // a new root may have sent later messages meanwhile
+			next.message += "\nDelayed since " + next.since.UTC().Format(time.TimeOnly) + " UTC"
+		}
 		content, contentType, check = c.body(next.message, secret, now), "application/json; charset=UTF-8", c.check
 		if c.sign != nil && secret != "" {
 			address = c.sign(address, secret, now)
@@ -260,7 +292,10 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
-	case resp.StatusCode == http.StatusBadRequest && chats[n.to.Format].body != nil: // Slack and Teams refuse a message so
+	case resp.StatusCode == http.StatusBadRequest && n.isChat(): // Slack and Teams refuse a message so
+		if err := check(answer); errors.Is(err, errBusy) {
+			return err
+		}
 		return refusal("status 400")
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
 		return fmt.Errorf("status %d", resp.StatusCode)
