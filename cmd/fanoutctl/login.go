@@ -207,6 +207,9 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		}
 		doc := view.Login{SchemaVersion: view.SchemaVersion, User: r.GetCaller(), Teams: append([]string{}, person.Teams...),
 			Roles: []string{}, Issuer: person.Issuer, TrustDomain: t.tls.TrustDomain}
+		if person.TeamsOmitted {
+			doc.Warning = login.TeamsOmittedText
+		}
 		for _, b := range access.About(r.GetAccess(), access.Person{Name: r.GetCaller(), Teams: person.Teams}).GetBindings() {
 			if !slices.Contains(doc.Roles, b.GetRole()) {
 				doc.Roles = append(doc.Roles, b.GetRole())

@@ -76,8 +76,9 @@ func (p *Provider) Finish(ctx context.Context, a *Attempt, answer url.Values) (T
 
 // Device is a login that a person confirms on another device.
 type Device struct {
-	conf *oauth2.Config
-	auth *oauth2.DeviceAuthResponse
+	conf     *oauth2.Config
+	auth     *oauth2.DeviceAuthResponse
+	verifier string
 }
 
 // Address returns where the person confirms the login.
@@ -95,16 +96,22 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	if conf.Endpoint.DeviceAuthURL == "" {
 		return nil, ErrNoDeviceFlow
 	}
-	auth, err := conf.DeviceAuth(p.with(ctx))
+	// Keycloak can require PKCE here, too. Servers ignore parameters that they don't know.
+	verifier := oauth2.GenerateVerifier()
+	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
+	if conf.ClientSecret != "" { // the library sends it only when it asks for tokens
+		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
+	}
+	auth, err := conf.DeviceAuth(p.with(ctx), options...)
 	if err != nil {
 		return nil, p.failure(err)
 	}
-	return &Device{conf, auth}, nil
+	return &Device{conf, auth, verifier}, nil
 }
 
 // FinishDevice waits until the person has confirmed the login.
 func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person, error) {
-	t, err := d.conf.DeviceAccessToken(p.with(ctx), d.auth)
+	t, err := d.conf.DeviceAccessToken(p.with(ctx), d.auth, oauth2.VerifierOption(d.verifier))
 	if err != nil {
 		return Tokens{}, nil, p.failure(err)
 	}

@@ -40,6 +40,8 @@ const (
 	askTimeout = 10 * time.Second
 	// maxAnswer bounds an answer of the issuer.
 	maxAnswer = 1 << 20
+
+	useSupportedKey = "let the login server sign with an RSA, P-256, P-384, P-521 or Ed25519 key"
 )
 
 // ErrUnavailable means that the issuer did not answer as it should, so that nothing is known about a token.
@@ -75,6 +77,8 @@ type metadata struct {
 	provider *oidc.Provider
 	scopes   []string
 	keys     []jose.JSONWebKey
+	// unusable has the reason for each key that can't be read, by its ID.
+	unusable map[string]error
 	at       time.Time
 }
 
@@ -187,11 +191,36 @@ func (p *Provider) ask(ctx context.Context) (*metadata, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading its keys: %w", err)
 	}
-	var set jose.JSONWebKeySet
+	var set struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
 	if err := json.Unmarshal(body, &set); resp.StatusCode != http.StatusOK || err != nil {
 		return nil, fmt.Errorf("%s answers %s, and no keys", says.JWKS, resp.Status)
 	}
-	return &metadata{provider: provider, scopes: says.Scopes, keys: set.Keys}, nil
+	m := &metadata{provider: provider, scopes: says.Scopes, unusable: map[string]error{}}
+	for _, key := range set.Keys {
+		m.add(key)
+	}
+	if len(m.public()) == 0 {
+		return nil, fmt.Errorf("%s has no supported key for signatures; %s", says.JWKS, useSupportedKey)
+	}
+	return m, nil
+}
+
+// add reads a key. One that can't be read must not prevent logins with the others (RFC 7517, section 5).
+func (m *metadata) add(text json.RawMessage) {
+	var key jose.JSONWebKey
+	err := key.UnmarshalJSON(text)
+	if err == nil {
+		m.keys = append(m.keys, key)
+		return
+	}
+	var named struct {
+		ID string `json:"kid"`
+	}
+	if json.Unmarshal(text, &named) == nil {
+		m.unusable[named.ID] = err
+	}
 }
 
 // has reports whether a key is known. Issuers with one key may not name it.

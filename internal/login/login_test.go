@@ -2,6 +2,7 @@ package login_test
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"net/http"
@@ -168,9 +169,14 @@ func TestFlow(t *testing.T) {
 // TestDeadConnection: a connection to the issuer that gives no more answers is not used again.
 func TestDeadConnection(t *testing.T) {
 	t.Parallel()
+	keys := logintest.New(t)
 	s := redialtest.New(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprintf(w, `{"issuer":%[1]q,"jwks_uri":%[1]q,"token_endpoint":%[1]q,"access_token":"a"}`, "https://"+r.Host)
+		if r.URL.Path == "/keys" {
+			keys.Config.Handler.ServeHTTP(w, r)
+			return
+		}
+		fmt.Fprintf(w, `{"issuer":%[1]q,"jwks_uri":"%[1]s/keys","token_endpoint":%[1]q,"access_token":"a"}`, "https://"+r.Host)
 	}))
 	p, err := login.New(login.Config{Issuer: s.URL, CAFile: s.CAFile})
 	if err != nil {
@@ -183,4 +189,64 @@ func TestDeadConnection(t *testing.T) {
 		}
 		return nil // an answer without an ID token
 	})
+}
+
+// TestVerify_UnsupportedKeys: keys that can't be used do not prevent logins with another one. A login that needs one
+// names it.
+func TestVerify_UnsupportedKeys(t *testing.T) {
+	t.Parallel()
+	i := logintest.New(t)
+	i.Person(time.Hour, "carol@example.com")
+	for _, key := range []string{
+		`{"kid":"k1","kty":"EC","crv":"secp256k1","x":"AA","y":"AA"}`, `{"kid":"ed448","kty":"OKP","crv":"Ed448","x":"AA"}`,
+		`{"kid":"new","kty":"AKP"}`, `{"kid":"chain","kty":"RSA","n":"AQAB","e":"AQAB","x5c":["AA=="]}`, `{"kid":7}`, `"key"`, `null`,
+	} {
+		i.AddKey(key)
+	}
+	p, _ := provider(t, i, nil)
+	if _, err := p.Verify(t.Context(), i.Token(nil)); err != nil {
+		t.Error(err)
+	}
+	_, rest, _ := strings.Cut(i.Token(nil), ".")
+	header := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"ES256K","kid":"k1"}`))
+	_, err := p.Verify(t.Context(), header+"."+rest)
+	if !errors.As(err, new(*login.Refused)) || !strings.Contains(err.Error(), `key "k1", which can't be used`) {
+		t.Errorf("signed with such a key: %v", err)
+	}
+}
+
+// TestVerify_TeamsOmitted: a token without groups differs from one that has no room for them.
+func TestVerify_TeamsOmitted(t *testing.T) {
+	t.Parallel()
+	i := logintest.New(t)
+	i.Person(time.Hour, "carol@example.com")
+	i.OmitTeams()
+	for _, tt := range []struct {
+		teamsClaim string
+		claims     map[string]any
+		want       bool
+	}{
+		{"", nil, true}, {"", map[string]any{"_claim_names": nil}, false},
+		{"", map[string]any{"_claim_names": nil, "hasgroups": true}, true},
+		{"", map[string]any{"hasgroups": true, "groups": []string{"staff"}}, false},
+		{"roles", map[string]any{"hasgroups": true}, false},
+	} {
+		p, _ := provider(t, i, func(c *login.Config) { c.TeamsClaim = tt.teamsClaim })
+		if who, err := p.Verify(t.Context(), i.Token(tt.claims)); err != nil || who.TeamsOmitted != tt.want {
+			t.Errorf("%+v: %+v, %v", tt, who, err)
+		}
+	}
+}
+
+// TestDevice_Secret: a client with a secret also shows it when it begins a login for a device.
+func TestDevice_Secret(t *testing.T) {
+	t.Parallel()
+	i := logintest.New(t)
+	i.RequireSecret("s3cret")
+	for secret, works := range map[string]bool{"s3cret": true, "": false} {
+		p, _ := provider(t, i, func(c *login.Config) { c.ClientSecret = secret })
+		if _, err := p.BeginDevice(t.Context()); (err == nil) != works {
+			t.Errorf("with %q: %v", secret, err)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package login
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -28,8 +29,15 @@ type Person struct {
 	Issuer  string
 	Subject string // stays the same when the person gets another name
 	Expiry  time.Time
-	nonce   string
+	// TeamsOmitted means that the person has groups, and the issuer has left them out. See TeamsOmittedText.
+	TeamsOmitted bool
+	nonce        string
 }
+
+// TeamsOmittedText explains Person.TeamsOmitted to that person.
+const TeamsOmittedText = "The login server left out your groups, so their roles do not apply. Microsoft Entra does that " +
+	"above 200 groups. An administrator can let it report only the groups that are assigned to the application, or give " +
+	"you the roles by name."
 
 // Refused means that a token is not valid. Its text says what to do.
 type Refused struct{ Reason string }
@@ -62,6 +70,10 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: m.public()},
 		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: algorithms, Now: p.cfg.Now})
 	id, err := verifier.Verify(ctx, token)
+	if why := m.unusable[says.key]; err != nil && why != nil && says.Issuer == p.cfg.Issuer && !m.has(says.key) {
+		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", clip(says.key),
+			clip(why.Error()), useSupportedKey)
+	}
 	if err != nil {
 		return nil, p.explain(says, err)
 	}
@@ -141,7 +153,17 @@ func (p *Provider) person(id *oidc.IDToken) (*Person, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Person{Name: name, Teams: teams, Issuer: id.Issuer, Subject: id.Subject, Expiry: id.Expiry, nonce: id.Nonce}, nil
+	return &Person{Name: name, Teams: teams, Issuer: id.Issuer, Subject: id.Subject, Expiry: id.Expiry,
+		TeamsOmitted: len(teams) == 0 && p.omitsTeams(all), nonce: id.Nonce}, nil
+}
+
+func (p *Provider) teamsClaim() string { return cmp.Or(p.cfg.TeamsClaim, "groups") }
+
+// omitsTeams reports whether a token says where to ask for the groups, or only that there are some.
+func (p *Provider) omitsTeams(all map[string]any) bool {
+	elsewhere, _ := all["_claim_names"].(map[string]any)
+	return elsewhere[p.teamsClaim()] != nil ||
+		p.teamsClaim() == "groups" && (all["hasgroups"] == true || all["hasgroups"] == "true")
 }
 
 // name returns the name of a person from the claims.
@@ -169,10 +191,7 @@ func (p *Provider) name(all map[string]any) (string, error) {
 }
 
 func (p *Provider) teams(all map[string]any) ([]string, error) {
-	claim := p.cfg.TeamsClaim
-	if claim == "" {
-		claim = "groups"
-	}
+	claim := p.teamsClaim()
 	switch v := all[claim].(type) {
 	case nil:
 		return nil, nil

@@ -145,6 +145,16 @@ func TestReaders(t *testing.T) {
 	if code, _ := carol.do("GET", "/api/v1/tree", ""); code != 401 {
 		t.Errorf("after the logout: %d", code)
 	}
+	issuer.Person(time.Hour, "fay@example.com", "release")
+	issuer.OmitTeams()
+	fay := s.reader()
+	fay.do("GET", "/login", "")
+	if _, body := fay.do("GET", "/api/v1/session", ""); !strings.Contains(body, `"teamsOmitted":true`) {
+		t.Errorf("in too many groups, the page gets: %s", body)
+	}
+	if code, body := fay.do("POST", steer+"approve", ""); code != 403 || !strings.Contains(body, "left out your groups") {
+		t.Errorf("in too many groups, she approves: %d %s", code, body)
+	}
 	s.endedLogin(issuer, as)
 }
 

@@ -11,6 +11,8 @@ type Login struct {
 	Roles       []string `json:"roles"`
 	Issuer      string   `json:"issuer"`
 	TrustDomain string   `json:"trustDomain"`
+	// Warning says why roles may be missing; empty: nothing is wrong.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Text says who is logged in, and with which roles.
@@ -20,7 +22,12 @@ func (l Login) Text(Style) string {
 		text += ", member of " + Clean(strings.Join(l.Teams, ", "))
 	}
 	if len(l.Roles) > 0 {
-		return text + ". Your roles: " + strings.Join(l.Roles, ", ") + "\n"
+		text += ". Your roles: " + strings.Join(l.Roles, ", ") + "\n"
+	} else {
+		text += ". You have no role yet. An administrator gives roles with: fanoutctl access apply\n"
 	}
-	return text + ". You have no role yet. An administrator gives roles with: fanoutctl access apply\n"
+	if l.Warning != "" {
+		text += l.Warning + "\n"
+	}
+	return text
 }

@@ -27,6 +27,8 @@ type Reader struct {
 	Fabric Fabric
 	// Steering changes rollouts in their name.
 	Steering Steering
+	// TeamsOmitted means that the login server left out their groups, so the roles of those do not apply.
+	TeamsOmitted bool
 }
 
 // Steering changes rollouts. Errors are gRPC statuses.
@@ -41,6 +43,8 @@ type Steering interface {
 type Session struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	User          string `json:"user"`
+	// TeamsOmitted is that of the Reader.
+	TeamsOmitted bool `json:"teamsOmitted,omitempty"`
 }
 
 // RolloutActions is the document of /api/v1/rollouts/ID/actions.
@@ -85,7 +89,7 @@ func (s *Server) page(r *http.Request) string {
 func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, error) {
 	return map[string]func(*http.Request, *Reader) (any, error){
 		"GET /api/v1/session": func(_ *http.Request, who *Reader) (any, error) {
-			return Session{SchemaVersion: view.SchemaVersion, User: who.User}, nil
+			return Session{SchemaVersion: view.SchemaVersion, User: who.User, TeamsOmitted: who.TeamsOmitted}, nil
 		},
 		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, who *Reader) (any, error) {
 			verbs := who.Steering.Verbs(r.Context(), r.PathValue("id"))

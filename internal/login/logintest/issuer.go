@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -37,6 +38,10 @@ type Issuer struct {
 	refresh map[string]bool
 	down    bool
 	pending int // how often a device has to ask
+	// challenge is that of the device's PKCE.
+	challenge string
+	otherKeys []any
+	secret    string // that a device must show
 }
 
 // New starts an issuer that ends with the test.
@@ -87,6 +92,29 @@ func (i *Issuer) Person(life time.Duration, email string, teams ...string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.life, i.claims = life, map[string]any{"sub": "id-" + email, "email": email, "email_verified": true, "groups": teams}
+}
+
+// OmitTeams leaves out the groups of the person, as Microsoft Entra does above 200.
+func (i *Issuer) OmitTeams() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	delete(i.claims, "groups")
+	i.claims["_claim_names"] = map[string]string{"groups": "src1"}
+	i.claims["_claim_sources"] = map[string]any{"src1": map[string]string{"endpoint": i.URL + "/groups"}}
+}
+
+// RequireSecret refuses devices without this secret of the client.
+func (i *Issuer) RequireSecret(secret string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.secret = secret
+}
+
+// AddKey publishes a key, given as JSON, that signs nothing.
+func (i *Issuer) AddKey(key string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.otherKeys = append(i.otherKeys, json.RawMessage(key))
 }
 
 // Revoke makes all refresh tokens invalid.
@@ -143,7 +171,8 @@ func (i *Issuer) metadata(w http.ResponseWriter, _ *http.Request) {
 func (i *Issuer) keys(w http.ResponseWriter, _ *http.Request) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	answer(w, http.StatusOK, jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: i.key.Public(), KeyID: fmt.Sprint(i.keyID), Use: "sig"}}})
+	own := jose.JSONWebKey{Key: i.key.Public(), KeyID: fmt.Sprint(i.keyID), Use: "sig"}
+	answer(w, http.StatusOK, map[string]any{"keys": append(slices.Clone(i.otherKeys), own)})
 }
 
 // authorize sends the browser back at once.
@@ -162,10 +191,15 @@ func (i *Issuer) authorize(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, back.String(), http.StatusFound)
 }
 
-func (i *Issuer) device(w http.ResponseWriter, _ *http.Request) {
+// device requires PKCE, as Keycloak can.
+func (i *Issuer) device(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.pending = 1
+	if r.FormValue("code_challenge_method") != "S256" || i.secret != "" && r.FormValue("client_secret") != i.secret {
+		answer(w, http.StatusBadRequest, map[string]string{"error": "invalid_request"})
+		return
+	}
+	i.pending, i.challenge = 1, r.FormValue("code_challenge")
 	answer(w, http.StatusOK, map[string]any{"device_code": "device", "user_code": "ABCD-EFGH", "verification_uri": i.URL + "/activate",
 		"expires_in": 600, "interval": 1})
 }
@@ -175,12 +209,13 @@ func (i *Issuer) token(w http.ResponseWriter, r *http.Request) {
 	defer i.mu.Unlock()
 	refuse := func(code string) { answer(w, http.StatusBadRequest, map[string]string{"error": code}) }
 	nonce := any(nil)
+	sum := sha256.Sum256([]byte(r.FormValue("code_verifier")))
+	challenge := base64.RawURLEncoding.EncodeToString(sum[:])
 	switch r.FormValue("grant_type") {
 	case "authorization_code":
 		asked, known := i.codes[r.FormValue("code")]
 		delete(i.codes, r.FormValue("code"))
-		sum := sha256.Sum256([]byte(r.FormValue("code_verifier")))
-		if !known || asked.Get("code_challenge") != base64.RawURLEncoding.EncodeToString(sum[:]) || asked.Get("redirect_uri") != r.FormValue("redirect_uri") {
+		if !known || asked.Get("code_challenge") != challenge || asked.Get("redirect_uri") != r.FormValue("redirect_uri") {
 			refuse("invalid_grant")
 			return
 		}
@@ -193,6 +228,10 @@ func (i *Issuer) token(w http.ResponseWriter, r *http.Request) {
 			delete(i.refresh, old)
 		}
 	case "urn:ietf:params:oauth:grant-type:device_code":
+		if challenge != i.challenge {
+			refuse("invalid_grant")
+			return
+		}
 		if i.pending > 0 {
 			i.pending--
 			refuse("authorization_pending")

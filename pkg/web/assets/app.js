@@ -25,11 +25,11 @@ let me = {}, page, where = "", theme = kept.get("theme") || "auto", drawing = fa
 
 // Where readers log in, the agent writes "in" or "out" into the page.
 const login = document.documentElement.dataset.login;
-let user = "";
+let user = "", teamsOmitted = false;
 
 const live = new Live(() => later());
 if (login === "in") {
-  const known = () => ask("session").then((s) => { user = s.user; later(); }, (e) => { if (e.code === "Unauthenticated") location.reload(); });
+  const known = () => ask("session").then((s) => { user = s.user; teamsOmitted = s.teamsOmitted; later(); }, (e) => { if (e.code === "Unauthenticated") location.reload(); });
   live.lost = known; // perhaps the login has ended
   known();
 }
@@ -111,6 +111,7 @@ function notes() {
   const out = [], groups = groupsOf(live.get("tree")), first = groups[0], error = live.error("tree");
   if (live.heard && !live.connected()) out.push(h("p", { class: "callout" }, t("outdated.age", span((Date.now() - live.heard) / 1000))));
   else if (error) out.push(h("p", { class: "callout" }, t("outdated", said(error.message))));
+  if (teamsOmitted) out.push(h("p", { class: "callout" }, t("login.teams")));
   const limits = live.get("tree")?.get("!limits") || {};
   if (limits.noRoot) out.push(h("p", { class: "callout" }, t("noroot", said(limits.noRoot))));
   if (limits.cutOff) out.push(h("p", { class: "callout" }, t("cutoff", limits.cutOff.group, stamp(limits.cutOff.since))));

@@ -4,6 +4,7 @@
 export const words = {
   en: {
     "login": "Log in", "login.why": "Log in to see this page.", "logout": "Log out", "logout.label": "Log out {0}",
+    "login.teams": "The login server left out your groups, so their roles do not apply. Microsoft Entra does that above 200 groups. An administrator can let it report only the groups that are assigned to the application, or give you the roles by name.",
     "act.approve": "Approve", "act.reject": "Reject", "act.pause": "Pause", "act.resume": "Resume", "act.rollback": "Roll back", "act.cancel": "Cancel", "act.title": "Change this rollout",
     "ask.approve": "Approve the gate that rollout {0} waits for? The rollout then continues.", "ask.reject": "Reject the gate that rollout {0} waits for? The gate fails, and the plan decides what happens then.",
     "ask.pause": "Pause rollout {0}? Groups that have started are completed, and no other group starts.", "ask.resume": "Resume rollout {0}? Failures that caused the pause are accepted.",
@@ -59,6 +60,7 @@ export const words = {
   },
   zh: {
     "login": "登录", "login.why": "请登录后查看此页面。", "logout": "退出", "logout.label": "退出 {0}",
+    "login.teams": "登录服务器未提供您所属的用户组，因此这些用户组的角色不生效。用户组超过 200 个时，Microsoft Entra 会这样处理。管理员可以让它只提供分配给此应用的用户组，或按用户名为您授予角色。",
     "act.approve": "批准", "act.reject": "拒绝", "act.pause": "暂停", "act.resume": "继续", "act.rollback": "回滚", "act.cancel": "取消", "act.title": "变更此分批发布",
     "ask.approve": "批准分批发布 {0} 正在等待的关卡？批准后分批发布继续。", "ask.reject": "拒绝分批发布 {0} 正在等待的关卡？该关卡将失败，后续由计划决定。",
     "ask.pause": "暂停分批发布 {0}？已开始的组会完成，其他组不再开始。", "ask.resume": "继续分批发布 {0}？导致暂停的失败将被接受。",

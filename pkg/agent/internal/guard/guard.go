@@ -129,11 +129,11 @@ func (g *Guard) unary(
 	}
 	end := g.begin(ctx, info.FullMethod, m, c, req, err)
 	if err != nil {
-		return nil, err
+		return nil, explained(ctx, err)
 	}
 	resp, err := handler(with(ctx, c), req)
 	end(err)
-	return resp, err
+	return resp, explained(ctx, err)
 }
 
 func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
@@ -167,7 +167,7 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		err = errLoginEnded
 	}
 	end(err)
-	return err
+	return explained(ctx, err)
 }
 
 // checkedStream checks the request of a call with many answers when the handler reads it.

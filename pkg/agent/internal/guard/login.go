@@ -38,6 +38,15 @@ func PersonOf(p *login.Person) access.Person {
 	return access.Person{Name: access.OIDC + p.Name, Teams: p.Teams}
 }
 
+// explained adds to a refusal that the login of the caller lacks their groups, if it does.
+func explained(ctx context.Context, err error) error {
+	p, _ := ctx.Value(loginKey{}).(*login.Person)
+	if p == nil || !p.TeamsOmitted || status.Code(err) != codes.PermissionDenied {
+		return err
+	}
+	return status.Error(codes.PermissionDenied, status.Convert(err).Message()+". "+login.TeamsOmittedText)
+}
+
 // loggedIn returns the caller of a call on the way Login.
 func (g *Guard) loggedIn(ctx context.Context) (Caller, error) {
 	p, ok := ctx.Value(loginKey{}).(*login.Person)

@@ -190,7 +190,8 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		return nil
 	}
 	person := guard.PersonOf(p)
-	who := &web.Reader{User: person.Name, Fabric: rs.page, Steering: steering{rs, p, r.RemoteAddr}}
+	who := &web.Reader{User: person.Name, Fabric: rs.page, Steering: steering{rs, p, r.RemoteAddr},
+		TeamsOmitted: p.TeamsOmitted}
 	if groups, all := access.Views(rs.guard.Tables.Access(), person); !all {
 		who.Sees = "groups " + strings.Join(groups, " ")
 		who.Fabric = part{Page: rs.page, readers: rs, person: person, groups: groups}
