@@ -1,14 +1,21 @@
 package agent
 
 import (
+	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/distribution/distribution/v3/registry/storage"
 	"github.com/distribution/distribution/v3/registry/storage/driver/filesystem"
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/validate"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // TestMarker_DistributionCollects: the garbage collection of the distribution registry fails as a whole at a repository
@@ -27,5 +34,59 @@ func TestMarker_DistributionCollects(t *testing.T) {
 	}
 	if err := storage.MarkAndSweep(t.Context(), driver, all, storage.GCOpts{DryRun: true, Quiet: true}); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestMarker_EarlierForm: the marker of an earlier version is no loss. It becomes an ordinary image, whose counter an
+// earlier version still finds.
+func TestMarker_EarlierForm(t *testing.T) {
+	t.Parallel()
+	m := newMaster(t, embeddedRegistry(t), "")
+	m.start().ready()
+	m.hasMarker()
+	m.stop()
+	tag := history.MarkerTag(m.cfg.Site)
+	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://") + "/" + local.MarkerRepository + ":" + tag)
+	if err != nil {
+		t.Fatal(err)
+	}
+	read := func() (img v1.Image, counter string) {
+		img, err := remote.Image(ref)
+		if err != nil {
+			t.Fatal(err)
+		}
+		manifest, err := img.Manifest()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return img, manifest.Annotations["io.fanout.counter"]
+	}
+	_, counter := read()
+	client, err := registry.New(registry.Config{URL: m.cfg.Registry.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.CloseIdle()
+	empty := registry.DigestOf([]byte("{}"))
+	if _, err := client.PushBlob(t.Context(), local.MarkerRepository, empty, history.InMemory("{}")); err != nil {
+		t.Fatal(err)
+	}
+	earlier := registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Content: fmt.Appendf(nil,
+		`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},`+
+			`"layers":[],"annotations":{"io.fanout.counter":%q}}`, registry.MediaTypeOCIManifest, empty, counter)}
+	if err := client.PutManifest(t.Context(), local.MarkerRepository, tag, earlier); err != nil {
+		t.Fatal(err)
+	}
+	m.start().ready()
+	waitFor(t, "the marker is an ordinary image", func() error {
+		img, now := read()
+		manifest, err := img.Manifest()
+		if err != nil || !manifest.Config.MediaType.IsConfig() || len(manifest.Layers) != 1 || now == counter || now == "" {
+			return fmt.Errorf("%+v, %v", manifest, err)
+		}
+		return validate.Image(img)
+	})
+	if losses := m.history.DistrustNow().Losses; losses != 0 {
+		t.Errorf("%d losses", losses)
 	}
 }

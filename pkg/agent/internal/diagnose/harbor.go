@@ -112,14 +112,14 @@ func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested str
 	if d.Shadows(local.ScratchRepository) {
 		return false, "the agent pushes nothing in shadow mode"
 	}
-	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(history.EmptyBlob)}
-	if r.push(ctx) != nil || d.Registry.PutManifest(ctx, local.ScratchRepository, r.tag, history.OwnManifest("io.fanout.doctor", d.Config.Site)) != nil {
+	tag, manifest := history.MarkerTag(d.Config.Site), history.OwnManifest("io.fanout.doctor", d.Config.Site)
+	if d.History.PutOwnManifest(ctx, local.ScratchRepository, tag, manifest) != nil {
 		return false, "the agent's test push failed"
 	}
 	wait, cancel := context.WithTimeout(ctx, cmp.Or(d.HookWait, HookWait))
 	defer cancel()
 	arrives = hooks.Arrive(wait, began) || hooks.Refusal().Count > 0
 	// If this fails, the tag stays until the next doctor, as the check of rights reports.
-	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), local.ScratchRepository, r.tag)
+	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), local.ScratchRepository, tag)
 	return arrives, ""
 }

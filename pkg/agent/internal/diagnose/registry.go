@@ -41,7 +41,7 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 		return []Check{ok("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
 			"which changes nothing")}
 	}
-	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(history.EmptyBlob)}
+	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(history.EmptyLayer)}
 	return append([]Check{ok("registry", "it answers and accepts the credentials")}, r.check(ctx)...)
 }
 
@@ -67,7 +67,7 @@ func (r *rights) check(ctx context.Context) []Check {
 	}{
 		{"registry: push a blob", "a blob was uploaded", func() error { return r.push(ctx) }, grant, true},
 		{"registry: push a manifest", "a manifest was pushed with a tag", func() error {
-			return r.Registry.PutManifest(ctx, local.ScratchRepository, r.tag, manifest)
+			return r.History.PutOwnManifest(ctx, local.ScratchRepository, r.tag, manifest)
 		}, grant + "; no rule may make its tags immutable", true},
 		{"registry: read", "the manifest and the blob were read back unchanged",
 			func() error { return r.read(ctx, manifest) }, grant, false},

@@ -9,23 +9,43 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// EmptyBlob is the config of fanout's own manifests.
-const EmptyBlob = "{}"
+// fanout's own manifests are ordinary images, since some registries refuse anything else.
+const (
+	// EmptyLayer is their layer: a compressed tar archive without files.
+	EmptyLayer = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\xff\x63\x60\x18\x05\xa3" +
+		"\x60\x14\x8c\x54\x00\x00\x2e\xaf\xb5\xef\x00\x04\x00\x00"
+	// ownConfig is their config. It has the digest of that archive before compression.
+	ownConfig = `{"architecture":"amd64","os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":` +
+		`["sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef"]}}`
+)
 
-// OwnManifest returns an image without layers that has an annotation.
+// OwnManifest returns an empty image that has an annotation.
 func OwnManifest(label, value string) registry.Manifest {
-	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,`+
-		`"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":%d},"layers":[],"annotations":{%q:%q}}`,
-		registry.MediaTypeOCIManifest, registry.DigestOf([]byte(EmptyBlob)), len(EmptyBlob), label, value)
+	describe := func(mediaType, blob string) string {
+		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, registry.DigestOf([]byte(blob)), len(blob))
+	}
+	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%q:%q}}`,
+		registry.MediaTypeOCIManifest, describe("application/vnd.oci.image.config.v1+json", ownConfig),
+		describe("application/vnd.oci.image.layer.v1.tar+gzip", EmptyLayer), label, value)
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 
-// PutEmptyBlob pushes EmptyBlob to a repository if that lacks it.
-func (h *History) PutEmptyBlob(ctx context.Context, repo string) error {
-	digest := registry.DigestOf([]byte(EmptyBlob))
+// PutOwnManifest puts a manifest of OwnManifest, and its blobs if they are missing.
+func (h *History) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
+	for _, blob := range []string{ownConfig, EmptyLayer} {
+		if err := h.PutBlob(ctx, repo, blob); err != nil {
+			return err
+		}
+	}
+	return h.Registry.PutManifest(ctx, repo, tag, m)
+}
+
+// PutBlob pushes a small blob to a repository if that lacks it.
+func (h *History) PutBlob(ctx context.Context, repo, blob string) error {
+	digest := registry.DigestOf([]byte(blob))
 	_, err := h.Registry.StatBlob(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		_, err = h.Registry.PushBlob(ctx, repo, digest, InMemory(EmptyBlob))
+		_, err = h.Registry.PushBlob(ctx, repo, digest, InMemory(blob))
 	}
 	return err
 }

@@ -144,23 +144,15 @@ func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error)
 	}
 	counter := counterOf(m.Content)
 	if counter > 0 && m.Digest != markerManifest(counter).Digest {
-		h.RegistryChanged.Set() // an earlier version put it without a blob, so put it again
+		h.RegistryChanged.Set() // an earlier version put it in another form, so put it again
 	}
 	return counter, nil
 }
 
-// markerManifest returns the marker for a counter. It has a blob, since the garbage collection of the
-// distribution registry (version 3) fails at a repository without one.
+// markerManifest returns the marker for a counter. Every version reads the counter from the annotation, so the rest
+// of the manifest may change.
 func markerManifest(counter uint64) registry.Manifest {
 	return OwnManifest(counterLabel, strconv.FormatUint(counter, 10))
-}
-
-// putMarker puts a marker, and its blob if that is missing.
-func (h *History) putMarker(ctx context.Context, m registry.Manifest) error {
-	if err := h.PutEmptyBlob(ctx, local.MarkerRepository); err != nil {
-		return err
-	}
-	return h.Registry.PutManifest(ctx, local.MarkerRepository, MarkerTag(h.Config.Site), m)
 }
 
 // KeepMarker raises the counter after this site has changed something in the registry. A registry without a
@@ -222,7 +214,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Registry.EnsureRepository(ctx, local.MarkerRepository); err != nil {
 		return err
 	}
-	if err := h.putMarker(ctx, markerManifest(next.Intended)); err != nil {
+	marker := markerManifest(next.Intended)
+	if err := h.PutOwnManifest(ctx, local.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
 	return h.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: next.Intended, Intended: next.Intended})

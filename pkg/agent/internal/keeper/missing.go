@@ -133,5 +133,5 @@ func (k *Keeper) tryRepository(ctx context.Context, repo string) error {
 	if err := k.Registry.EnsureRepository(ctx, repo); err != nil {
 		return err
 	}
-	return k.History.PutEmptyBlob(ctx, repo)
+	return k.History.PutBlob(ctx, repo, "{}")
 }
