@@ -386,7 +386,9 @@ type TunnelHello struct {
 	// group is the path of the child group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the site of the child group's leader.
-	Site          string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// stream is as in the Hello of the stream with which the child is attached.
+	Stream        string `protobuf:"bytes,3,opt,name=stream,proto3" json:"stream,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +433,13 @@ func (x *TunnelHello) GetGroup() string {
 func (x *TunnelHello) GetSite() string {
 	if x != nil {
 		return x.Site
+	}
+	return ""
+}
+
+func (x *TunnelHello) GetStream() string {
+	if x != nil {
+		return x.Stream
 	}
 	return ""
 }
@@ -607,7 +616,15 @@ type Hello struct {
 	Accepted string `protobuf:"bytes,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// progress is the progress of the child's unfinished resync, which the parent resumes if it can. Absent:
 	// none.
-	Progress      *v1.ResyncProgress `protobuf:"bytes,20,opt,name=progress,proto3" json:"progress,omitempty"`
+	Progress *v1.ResyncProgress `protobuf:"bytes,20,opt,name=progress,proto3" json:"progress,omitempty"`
+	// relay asks a member that is not the leader to relay the stream to the leader, which the child can't reach.
+	Relay bool `protobuf:"varint,30,opt,name=relay,proto3" json:"relay,omitempty"`
+	// stream is a random ID of this stream. Empty: an older agent.
+	Stream string `protobuf:"bytes,31,opt,name=stream,proto3" json:"stream,omitempty"`
+	// fabric_address is the address that the child group's leader advertises.
+	FabricAddress string `protobuf:"bytes,32,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
+	// cloned is what the last heartbeat of an earlier stream said, for a leader that was just elected.
+	Cloned        string `protobuf:"bytes,33,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -698,11 +715,43 @@ func (x *Hello) GetProgress() *v1.ResyncProgress {
 	return nil
 }
 
+func (x *Hello) GetRelay() bool {
+	if x != nil {
+		return x.Relay
+	}
+	return false
+}
+
+func (x *Hello) GetStream() string {
+	if x != nil {
+		return x.Stream
+	}
+	return ""
+}
+
+func (x *Hello) GetFabricAddress() string {
+	if x != nil {
+		return x.FabricAddress
+	}
+	return ""
+}
+
+func (x *Hello) GetCloned() string {
+	if x != nil {
+		return x.Cloned
+	}
+	return ""
+}
+
 // Ack reports what the child group has committed to its raft log.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// position is stored durably by a majority of the child group.
-	Position      *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
+	Position *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
+	// heartbeat is the number of the last heartbeat that arrived on this stream; 0: none, or an older agent.
+	Heartbeat uint64 `protobuf:"varint,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	// children is the number of groups that are attached to the child.
+	Children      uint32 `protobuf:"varint,3,opt,name=children,proto3" json:"children,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -742,6 +791,20 @@ func (x *Ack) GetPosition() *v1.Position {
 		return x.Position
 	}
 	return nil
+}
+
+func (x *Ack) GetHeartbeat() uint64 {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return 0
+}
+
+func (x *Ack) GetChildren() uint32 {
+	if x != nil {
+		return x.Children
+	}
+	return 0
 }
 
 // AttachResponse is a message from the parent to the child.
@@ -952,7 +1015,9 @@ type Welcome struct {
 	Parents *Parents `protobuf:"bytes,5,opt,name=parents,proto3" json:"parents,omitempty"`
 	// foreign_epoch means that the child's catalog does not belong to the history of this one, and that the
 	// child has not accepted this epoch. No records follow.
-	ForeignEpoch  bool `protobuf:"varint,6,opt,name=foreign_epoch,json=foreignEpoch,proto3" json:"foreign_epoch,omitempty"`
+	ForeignEpoch bool `protobuf:"varint,6,opt,name=foreign_epoch,json=foreignEpoch,proto3" json:"foreign_epoch,omitempty"`
+	// relay is the site of the member that relays the stream. Empty: the child is connected to the leader.
+	Relay         string `protobuf:"bytes,7,opt,name=relay,proto3" json:"relay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1027,6 +1092,13 @@ func (x *Welcome) GetForeignEpoch() bool {
 		return x.ForeignEpoch
 	}
 	return false
+}
+
+func (x *Welcome) GetRelay() string {
+	if x != nil {
+		return x.Relay
+	}
+	return ""
 }
 
 // Parents lists the members of the parent group from which blobs can be fetched.
@@ -1284,7 +1356,11 @@ type Heartbeat struct {
 	Access *v1.Access `protobuf:"bytes,40,opt,name=access,proto3" json:"access,omitempty"`
 	// trust has the signing keys and the newest revision of headquarters. Absent: unchanged since the last
 	// heartbeat of this stream that had it, or headquarters does not sign.
-	Trust         *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
+	Trust *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
+	// number grows with each heartbeat that this leader sends to any child in its term.
+	Number uint64 `protobuf:"varint,60,opt,name=number,proto3" json:"number,omitempty"`
+	// cloned describes the agents that each claim to lead the child group. Empty: there is only one.
+	Cloned        string `protobuf:"bytes,61,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1373,6 +1449,20 @@ func (x *Heartbeat) GetTrust() *Trust {
 		return x.Trust
 	}
 	return nil
+}
+
+func (x *Heartbeat) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetCloned() string {
+	if x != nil {
+		return x.Cloned
+	}
+	return ""
 }
 
 // CutOff means that no changes arrive from headquarters.
@@ -3130,7 +3220,9 @@ type Roster struct {
 	// difference is known.
 	Split string `protobuf:"bytes,41,opt,name=split,proto3" json:"split,omitempty"`
 	// trust is as in Heartbeat.
-	Trust         *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
+	Trust *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
+	// cloned describes several agents that claim to be one member of this group. Empty: none are known.
+	Cloned        string `protobuf:"bytes,60,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3233,6 +3325,13 @@ func (x *Roster) GetTrust() *Trust {
 		return x.Trust
 	}
 	return nil
+}
+
+func (x *Roster) GetCloned() string {
+	if x != nil {
+		return x.Cloned
+	}
+	return ""
 }
 
 // ProposeRequest sends changes to the leader.
@@ -3480,7 +3579,11 @@ type IdentifyResponse struct {
 	RootRaftAddress string `protobuf:"bytes,9,opt,name=root_raft_address,json=rootRaftAddress,proto3" json:"root_raft_address,omitempty"`
 	// members are the sites of the group that the agent knows. The caller's own configuration may list only
 	// some of them.
-	Members       []string `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty"`
+	Members []string `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty"`
+	// run is a random ID that the agent chooses at each start. Empty: an older agent.
+	Run string `protobuf:"bytes,11,opt,name=run,proto3" json:"run,omitempty"`
+	// raft_addresses maps the sites of the group to the raft addresses at which the agent expects them.
+	RaftAddresses map[string]string `protobuf:"bytes,12,rep,name=raft_addresses,json=raftAddresses,proto3" json:"raft_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3585,6 +3688,20 @@ func (x *IdentifyResponse) GetMembers() []string {
 	return nil
 }
 
+func (x *IdentifyResponse) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *IdentifyResponse) GetRaftAddresses() map[string]string {
+	if x != nil {
+		return x.RaftAddresses
+	}
+	return nil
+}
+
 // RaftHello is the first message of every connection to a raft listener. It follows one byte 0xFA and its own
 // length in four bytes, big endian. A connection for raft gets no answer: the receiver closes it if it is not
 // the intended server. Other connections get one RaftReply, preceded by its length in the same way.
@@ -3603,7 +3720,11 @@ type RaftHello struct {
 	//	*RaftHello_Channel
 	//	*RaftHello_Identify
 	//	*RaftHello_Join
-	Purpose       isRaftHello_Purpose `protobuf_oneof:"purpose"`
+	Purpose isRaftHello_Purpose `protobuf_oneof:"purpose"`
+	// run is as in IdentifyResponse.
+	Run string `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
+	// raft_address is the address that the caller advertises. Empty: an older agent.
+	RaftAddress   string `protobuf:"bytes,8,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3691,6 +3812,20 @@ func (x *RaftHello) GetJoin() *JoinRequest {
 		}
 	}
 	return nil
+}
+
+func (x *RaftHello) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *RaftHello) GetRaftAddress() string {
+	if x != nil {
+		return x.RaftAddress
+	}
+	return ""
 }
 
 type isRaftHello_Purpose interface {
@@ -3971,17 +4106,18 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\rTunnelRequest\x123\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1b.fanout.tree.v1.TunnelHelloH\x00R\x05hello\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
-	"\x04kind\"7\n" +
+	"\x04kind\"O\n" +
 	"\vTunnelHello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"$\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
+	"\x06stream\x18\x03 \x01(\tR\x06stream\"$\n" +
 	"\x0eTunnelResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\xa7\x01\n" +
 	"\rAttachRequest\x12-\n" +
 	"\x05hello\x18\x01 \x01(\v2\x15.fanout.tree.v1.HelloH\x00R\x05hello\x12'\n" +
 	"\x03ack\x18\x02 \x01(\v2\x13.fanout.tree.v1.AckH\x00R\x03ack\x126\n" +
 	"\x06health\x18\x03 \x01(\v2\x1c.fanout.tree.v1.HealthUpdateH\x00R\x06healthB\x06\n" +
-	"\x04kind\"\x87\x03\n" +
+	"\x04kind\"\xf4\x03\n" +
 	"\x05Hello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -3990,12 +4126,18 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06labels\x18\x05 \x03(\v2!.fanout.tree.v1.Hello.LabelsEntryR\x06labels\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\tR\aversion\x12\x1a\n" +
 	"\baccepted\x18\a \x01(\tR\baccepted\x12=\n" +
-	"\bprogress\x18\x14 \x01(\v2!.fanout.catalog.v1.ResyncProgressR\bprogress\x1a9\n" +
+	"\bprogress\x18\x14 \x01(\v2!.fanout.catalog.v1.ResyncProgressR\bprogress\x12\x14\n" +
+	"\x05relay\x18\x1e \x01(\bR\x05relay\x12\x16\n" +
+	"\x06stream\x18\x1f \x01(\tR\x06stream\x12%\n" +
+	"\x0efabric_address\x18  \x01(\tR\rfabricAddress\x12\x16\n" +
+	"\x06cloned\x18! \x01(\tR\x06cloned\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\">\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"x\n" +
 	"\x03Ack\x127\n" +
-	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\"\xaa\x02\n" +
+	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12\x1c\n" +
+	"\theartbeat\x18\x02 \x01(\x04R\theartbeat\x12\x1a\n" +
+	"\bchildren\x18\x03 \x01(\rR\bchildren\"\xaa\x02\n" +
 	"\x0eAttachResponse\x126\n" +
 	"\bredirect\x18\x01 \x01(\v2\x18.fanout.tree.v1.RedirectH\x00R\bredirect\x123\n" +
 	"\awelcome\x18\x02 \x01(\v2\x17.fanout.tree.v1.WelcomeH\x00R\awelcome\x123\n" +
@@ -4005,14 +4147,15 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04kind\"G\n" +
 	"\bRedirect\x12%\n" +
 	"\x0efabric_address\x18\x01 \x01(\tR\rfabricAddress\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"\xff\x01\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\"\x95\x02\n" +
 	"\aWelcome\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
 	"\bposition\x18\x03 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
 	"\tancestors\x18\x04 \x03(\v2\x1b.fanout.catalog.v1.AncestorR\tancestors\x121\n" +
 	"\aparents\x18\x05 \x01(\v2\x17.fanout.tree.v1.ParentsR\aparents\x12#\n" +
-	"\rforeign_epoch\x18\x06 \x01(\bR\fforeignEpoch\"A\n" +
+	"\rforeign_epoch\x18\x06 \x01(\bR\fforeignEpoch\x12\x14\n" +
+	"\x05relay\x18\a \x01(\tR\x05relay\"A\n" +
 	"\aParents\x126\n" +
 	"\amembers\x18\x01 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\"u\n" +
 	"\fParentMember\x12\x12\n" +
@@ -4029,7 +4172,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06pruned\x18\x06 \x01(\x04R\x06pruned\x12\x19\n" +
 	"\x05since\x182 \x01(\x04H\x00R\x05since\x88\x01\x01\x120\n" +
 	"\x06demand\x183 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demandB\b\n" +
-	"\x06_since\"\x8d\x03\n" +
+	"\x06_since\"\xbd\x03\n" +
 	"\tHeartbeat\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
@@ -4038,7 +4181,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\acut_off\x18\x05 \x01(\v2\x16.fanout.tree.v1.CutOffR\x06cutOff\x12=\n" +
 	"\vunpublished\x18\x1e \x01(\v2\x1b.fanout.tree.v1.UnpublishedR\vunpublished\x121\n" +
 	"\x06access\x18( \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12+\n" +
-	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\"P\n" +
+	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\x12\x16\n" +
+	"\x06number\x18< \x01(\x04R\x06number\x12\x16\n" +
+	"\x06cloned\x18= \x01(\tR\x06cloned\"P\n" +
 	"\x06CutOff\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x8b\x01\n" +
@@ -4200,7 +4345,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"@\n" +
 	"\x0eFollowResponse\x12.\n" +
-	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xaa\x03\n" +
+	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xc2\x03\n" +
 	"\x06Roster\x12\x18\n" +
 	"\acarrier\x18\x01 \x01(\tR\acarrier\x126\n" +
 	"\amembers\x18\x02 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x126\n" +
@@ -4211,7 +4356,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vunpublished\x18\x1e \x01(\v2\x1b.fanout.tree.v1.UnpublishedR\vunpublished\x127\n" +
 	"\tchecksums\x18( \x01(\v2\x19.fanout.tree.v1.ChecksumsR\tchecksums\x12\x14\n" +
 	"\x05split\x18) \x01(\tR\x05split\x12+\n" +
-	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\"o\n" +
+	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\x12\x16\n" +
+	"\x06cloned\x18< \x01(\tR\x06cloned\"o\n" +
 	"\x0eProposeRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +
@@ -4223,7 +4369,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x121\n" +
 	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"\x11\n" +
-	"\x0fIdentifyRequest\"\x9d\x03\n" +
+	"\x0fIdentifyRequest\"\xcd\x04\n" +
 	"\x10IdentifyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12 \n" +
@@ -4236,17 +4382,24 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"last_index\x18\b \x01(\x04R\tlastIndex\x12*\n" +
 	"\x11root_raft_address\x18\t \x01(\tR\x0frootRaftAddress\x12\x18\n" +
 	"\amembers\x18\n" +
-	" \x03(\tR\amembers\x1a;\n" +
+	" \x03(\tR\amembers\x12\x10\n" +
+	"\x03run\x18\v \x01(\tR\x03run\x12Z\n" +
+	"\x0eraft_addresses\x18\f \x03(\v23.fanout.tree.v1.IdentifyResponse.RaftAddressesEntryR\rraftAddresses\x1a;\n" +
 	"\rFoundingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
+	"\x12RaftAddressesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc2\x02\n" +
 	"\tRaftHello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\tR\vincarnation\x127\n" +
 	"\achannel\x18\x04 \x01(\v2\x1b.fanout.tree.v1.RaftChannelH\x00R\achannel\x12=\n" +
 	"\bidentify\x18\x05 \x01(\v2\x1f.fanout.tree.v1.IdentifyRequestH\x00R\bidentify\x121\n" +
-	"\x04join\x18\x06 \x01(\v2\x1b.fanout.tree.v1.JoinRequestH\x00R\x04joinB\t\n" +
+	"\x04join\x18\x06 \x01(\v2\x1b.fanout.tree.v1.JoinRequestH\x00R\x04join\x12\x10\n" +
+	"\x03run\x18\a \x01(\tR\x03run\x12!\n" +
+	"\fraft_address\x18\b \x01(\tR\vraftAddressB\t\n" +
 	"\apurpose\"\x1d\n" +
 	"\vRaftChannel\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"y\n" +
@@ -4284,7 +4437,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*GetRecordsRequest)(nil),     // 0: fanout.tree.v1.GetRecordsRequest
 	(*GetRecordsResponse)(nil),    // 1: fanout.tree.v1.GetRecordsResponse
@@ -4335,86 +4488,87 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	nil,                           // 46: fanout.tree.v1.GroupHealth.LabelsEntry
 	nil,                           // 47: fanout.tree.v1.Checksums.PartsEntry
 	nil,                           // 48: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	(*v1.Record)(nil),             // 49: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 50: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 51: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 52: fanout.catalog.v1.ResyncProgress
-	(*v1.Ancestor)(nil),           // 53: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 54: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 55: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 56: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 57: fanout.catalog.v1.Access
-	(*v1.GroupSite)(nil),          // 58: fanout.catalog.v1.GroupSite
-	(*v1.Member)(nil),             // 59: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 60: fanout.catalog.v1.Change
+	nil,                           // 49: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 50: fanout.catalog.v1.Record
+	(*v1.Position)(nil),           // 51: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 52: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 53: fanout.catalog.v1.ResyncProgress
+	(*v1.Ancestor)(nil),           // 54: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 55: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 56: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 57: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 58: fanout.catalog.v1.Access
+	(*v1.GroupSite)(nil),          // 59: fanout.catalog.v1.GroupSite
+	(*v1.Member)(nil),             // 60: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 61: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	49, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	50, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
 	6,  // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	9,  // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	10, // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	21, // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	50, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	51, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	51, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	52, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
 	45, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	52, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	50, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	53, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	51, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	12, // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	13, // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	16, // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	17, // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	14, // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	50, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	53, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	51, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	54, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	14, // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
 	15, // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	49, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	54, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	50, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	51, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	50, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	55, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	56, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	50, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	55, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	51, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	52, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	51, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	56, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	57, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	18, // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	19, // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	57, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	58, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	2,  // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	55, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	56, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
 	27, // 31: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	20, // 32: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	55, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	56, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	22, // 34: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	23, // 35: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
 	27, // 36: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
 	30, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	50, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	51, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
 	46, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	55, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	51, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	58, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	56, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	55, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	51, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	55, // 46: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	56, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	52, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	59, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	57, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	56, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	52, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	56, // 46: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
 	26, // 47: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
 	26, // 48: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	55, // 49: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	55, // 50: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	55, // 51: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	55, // 52: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	51, // 53: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	55, // 54: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	56, // 49: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	56, // 50: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	56, // 51: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	56, // 52: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	52, // 53: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	56, // 54: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
 	28, // 55: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
 	25, // 56: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	55, // 57: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	56, // 57: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
 	24, // 58: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	55, // 59: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	55, // 60: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	55, // 61: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	56, // 59: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	56, // 60: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	56, // 61: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
 	28, // 62: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
 	29, // 63: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	55, // 64: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	59, // 65: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	56, // 64: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	60, // 65: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
 	21, // 66: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
 	32, // 67: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
 	47, // 68: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
@@ -4425,35 +4579,36 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	19, // 73: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
 	32, // 74: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
 	2,  // 75: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	60, // 76: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	61, // 76: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
 	37, // 77: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	49, // 78: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	50, // 78: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
 	48, // 79: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	41, // 80: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	38, // 81: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	42, // 82: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	59, // 83: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	39, // 84: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	43, // 85: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,  // 86: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	31, // 87: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	35, // 88: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,  // 89: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,  // 90: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	38, // 91: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,  // 92: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11, // 93: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	33, // 94: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	36, // 95: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,  // 96: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,  // 97: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	39, // 98: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,  // 99: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	93, // [93:100] is the sub-list for method output_type
-	86, // [86:93] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	49, // 80: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	41, // 81: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	38, // 82: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	42, // 83: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	60, // 84: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	39, // 85: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	43, // 86: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,  // 87: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	31, // 88: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	35, // 89: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,  // 90: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,  // 91: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	38, // 92: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,  // 93: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11, // 94: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	33, // 95: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	36, // 96: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,  // 97: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,  // 98: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	39, // 99: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,  // 100: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	94, // [94:101] is the sub-list for method output_type
+	87, // [87:94] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -4489,7 +4644,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -40,8 +40,9 @@ type TreeServiceClient interface {
 	// Attach connects the leader of a child group to the leader of its parent group. The stream stays open. The
 	// child sends a hello, then acknowledgements and changes of its health. The parent sends a welcome, then
 	// records in revision order from the child's position, with their manifests, and heartbeats. A member that
-	// is not the leader sends a redirect instead and ends the stream. The child can reconnect at any time with
-	// the position that it has committed; the protocol needs no other state.
+	// is not the leader sends a redirect instead and ends the stream, or relays the stream if the hello asks for
+	// that. It always relays Tunnel and GetRecords. The child can reconnect at any time with the position that it
+	// has committed; the protocol needs no other state.
 	Attach(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[AttachRequest, AttachResponse], error)
 	// Follow connects a member to the leader of its own group. The stream stays open. The member sends its
 	// addresses and its status; the leader sends the roster.
@@ -164,8 +165,9 @@ type TreeServiceServer interface {
 	// Attach connects the leader of a child group to the leader of its parent group. The stream stays open. The
 	// child sends a hello, then acknowledgements and changes of its health. The parent sends a welcome, then
 	// records in revision order from the child's position, with their manifests, and heartbeats. A member that
-	// is not the leader sends a redirect instead and ends the stream. The child can reconnect at any time with
-	// the position that it has committed; the protocol needs no other state.
+	// is not the leader sends a redirect instead and ends the stream, or relays the stream if the hello asks for
+	// that. It always relays Tunnel and GetRecords. The child can reconnect at any time with the position that it
+	// has committed; the protocol needs no other state.
 	Attach(grpc.BidiStreamingServer[AttachRequest, AttachResponse]) error
 	// Follow connects a member to the leader of its own group. The stream stays open. The member sends its
 	// addresses and its status; the leader sends the roster.
