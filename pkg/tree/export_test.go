@@ -123,3 +123,15 @@ func DetachedReason(status error, from string) string {
 
 // EndOfTerm returns the status with which a root ends its streams after losing its leadership.
 func EndOfTerm() error { return toStatus(ErrNotRoot) }
+
+// StoredAddress returns the address of a site in raft's configuration.
+func (n *Node) StoredAddress(site string) string {
+	if r := n.raft.Load(); r != nil {
+		for _, s := range r.GetConfiguration().Configuration().Servers {
+			if isServerOf(s, site) {
+				return string(s.Address)
+			}
+		}
+	}
+	return ""
+}

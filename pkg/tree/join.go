@@ -142,7 +142,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", was, was)
 		default:
 			errs = append(errs, errors.New("no member that answers knows the root: a majority of members "+
-				"must be up"))
+				"must be up, and raft.members must have the addresses of those that have moved"))
 		}
 		errs = append(errs, err)
 	}
@@ -173,15 +173,16 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	n.reportedMembers.Store(&sites)
 }
 
-// addresses returns the raft addresses of the other members: those of the founding members, and those in its
-// raft log, in case the configuration is out of date.
+// addresses returns the raft addresses of the other members: for servers where they were found, and for the
+// others as in the configuration or else in the catalog.
 func (n *Node) addresses() map[string]string {
-	out := maps.Clone(n.cfg.Members)
+	out := map[string]string{}
 	for _, m := range n.Catalog().Members() {
 		if m.RaftAddress != "" {
 			out[m.Site] = m.RaftAddress
 		}
 	}
+	maps.Copy(out, n.cfg.Members)
 	for _, s := range n.Servers() {
 		out[s.Site] = s.Addr
 	}

@@ -59,7 +59,7 @@ func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site
 		if snap.Member(name).GetRemoved() {
 			continue // it is being removed
 		}
-		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: string(s.Address)}
+		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.n.addressOf(s)}
 		if k := known[name]; k != nil {
 			m.FabricAddress, m.RegistryType, m.Shared = k.FabricAddress, k.RegistryType, k.Shared
 		}

@@ -45,8 +45,8 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	return nil
 }
 
-// membership changes raft's configuration, one change at a time: it adds servers that asked to join, gives a
-// vote to those that have caught up, and transfers leadership away from a witness.
+// membership changes raft's configuration, one change at a time: it stores changed addresses, adds servers that
+// asked to join, gives a vote to those that have caught up, and transfers leadership away from a witness.
 func (l *leadership) membership() {
 	joined, stop := l.joined.Watch()
 	defer stop()
@@ -58,6 +58,9 @@ func (l *leadership) membership() {
 		joins := l.joins
 		l.joins = map[string]*catalogv1.Member{}
 		l.mu.Unlock()
+		if err := l.storeAddresses(); err != nil && l.ctx.Err() == nil {
+			l.n.log.Warn("storing the address of a member", "error", err)
+		}
 		for _, site := range slices.Sorted(maps.Keys(joins)) {
 			if err := l.addServer(joins[site]); err != nil && l.ctx.Err() == nil {
 				l.n.log.Warn("adding a member", "member", site, "error", err)
@@ -110,16 +113,12 @@ func (l *leadership) addServerLocked(m *catalogv1.Member) error {
 	for _, s := range future.Configuration().Servers {
 		site, incarnation := splitID(s.ID)
 		switch {
-		case s.ID == id && s.Address == addr:
-			return nil // it is a member, and gets our messages
-		case s.ID == id && s.Suffrage == raft.Voter:
-			return l.raft.AddVoter(id, addr, future.Index(), l.n.cfg.Timeouts.Call).Error() // it moved
 		case s.ID == id:
-			return l.raft.AddNonvoter(id, addr, future.Index(), l.n.cfg.Timeouts.Call).Error()
+			return nil // it is a member; if it has moved, locateMembers finds it
 		case site == m.Site:
 			// Only a server that is gone for good may be replaced: two agents with the same name must not
 			// replace each other in turn.
-			was, err := l.n.identifyAt(l.ctx, string(s.Address), site)
+			was, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
 			if err == nil && was.GetIncarnation() == incarnation {
 				return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
 					"agents have this name", site, s.Address, incarnation)
@@ -153,7 +152,7 @@ func (l *leadership) promote() error {
 			continue
 		}
 		site, incarnation := splitID(s.ID)
-		id, err := l.n.identifyAt(l.ctx, string(s.Address), site)
+		id, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
 		if err != nil || id.GetIncarnation() != incarnation || id.GetEmpty() ||
 			id.GetLastIndex()+catchUp < l.raft.LastIndex() {
 			continue // not ready yet

@@ -55,6 +55,7 @@ import (
 type Node struct {
 	cfg     Config
 	id      raft.ServerID
+	run     string // a random ID of this process: copies of a data directory have the same server ID
 	log     *slog.Logger
 	metrics *metrics
 	fsm     *fsm
@@ -68,6 +69,7 @@ type Node struct {
 
 	lastDemand demandCache
 	siteGroups siteGroups
+	book       addressBook
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
 	// caughtUp caches a true result of CaughtUp.
@@ -123,7 +125,7 @@ func New(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 	n = &Node{
-		cfg: cfg, id: serverID(cfg.Site, cfg.Incarnation), log: cfg.Logger, metrics: m,
+		cfg: cfg, id: serverID(cfg.Site, cfg.Incarnation), run: randomID(), log: cfg.Logger, metrics: m,
 		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
 	}
@@ -210,6 +212,7 @@ func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error 
 	wg.Go(func() { n.leadWhenElected(inner, r) })
 	wg.Go(func() { n.follow(inner, r) })
 	wg.Go(func() { n.joinGroup(inner, r) })
+	wg.Go(func() { n.locateMembers(inner, r) })
 	wg.Go(func() { n.compareState(inner) })
 	select {
 	case <-ctx.Done():

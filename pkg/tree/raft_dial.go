@@ -25,6 +25,7 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	if !ok {
 		return nil, fmt.Errorf("dialing %s: no server ID", address)
 	}
+	addr = l.n.book.address(id, addr)
 	site, _ := splitID(id)
 	hello := l.n.hello()
 	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id)}}
@@ -41,7 +42,8 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 }
 
 func (n *Node) hello() *treev1.RaftHello {
-	return &treev1.RaftHello{Group: n.cfg.Group, Site: n.cfg.Site, Incarnation: n.cfg.Incarnation}
+	return &treev1.RaftHello{Group: n.cfg.Group, Site: n.cfg.Site, Incarnation: n.cfg.Incarnation,
+		Run: n.run, RaftAddress: n.cfg.RaftAdvertise}
 }
 
 // dialRaft connects to a raft listener and sends a hello. If site is set, the listener must belong to it. The
@@ -123,5 +125,6 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 	case site != "" && id.GetSite() != site:
 		return nil, refused("at %s is site %s, not %s: check raft.members", addr, id.GetSite(), site)
 	}
+	n.book.hear(site, id.GetRaftAddresses())
 	return id, nil
 }

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -25,13 +26,17 @@ const maxHandshakes = 64
 //
 // Invariant: raft never receives a message for another server ID. Raft itself does not check this. An agent
 // with an empty disk, at the address of the server that it used to be, would vote and acknowledge in that
-// server's name, and entries acknowledged by a majority could be lost.
+// server's name, and entries acknowledged by a majority could be lost. Nor does raft receive messages from a copy
+// of a server that still answers: each of the two could win an election of the same term.
 type raftListener struct {
 	n        *Node
 	ln       net.Listener // nil in a group of one without a raft address
 	channels chan net.Conn
 	closed   chan struct{} // closed when raft accepts no more channels
 	once     sync.Once
+	// ctx ends at stop.
+	ctx    context.Context
+	cancel context.CancelFunc
 	// handshakes are the connections whose hello has not been processed.
 	handshakes *halfopen.Set
 
@@ -46,14 +51,14 @@ func (n *Node) listenRaft(ctx context.Context) (*raftListener, error) {
 		n: n, channels: make(chan net.Conn), closed: make(chan struct{}),
 		handshakes: halfopen.NewSet(maxHandshakes), conns: map[net.Conn]struct{}{},
 	}
-	if n.cfg.RaftListen == "" {
-		return l, nil
+	if n.cfg.RaftListen != "" {
+		ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", n.cfg.RaftListen)
+		if err != nil {
+			return nil, fmt.Errorf("raft.listen: %w", err)
+		}
+		l.ln = ln
 	}
-	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", n.cfg.RaftListen)
-	if err != nil {
-		return nil, fmt.Errorf("raft.listen: %w", err)
-	}
-	l.ln = ln
+	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l, nil
 }
 
@@ -92,6 +97,7 @@ func (l *raftListener) serve() {
 
 // stop ends serve and closes all connections, including raft's.
 func (l *raftListener) stop() {
+	l.cancel()
 	_ = l.Close() // never fails
 	if l.ln != nil {
 		_ = l.ln.Close() // an error changes nothing
@@ -134,7 +140,7 @@ func (l *raftListener) track(conn net.Conn) net.Conn {
 
 // handle processes the hello of a new connection.
 func (l *raftListener) handle(raw net.Conn) {
-	ctx, cancel := context.WithTimeout(context.Background(), l.n.cfg.Timeouts.Call)
+	ctx, cancel := context.WithTimeout(l.ctx, l.n.cfg.Timeouts.Call)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	_ = raw.SetDeadline(deadline) // without a deadline, the first read fails
@@ -195,7 +201,14 @@ func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
 		func(s Server) bool { return s.Site == h.GetSite() }) {
 		return l.n.cfg.AuthorizePeer(ctx, h.GetGroup(), h.GetSite()) // raft has yet to remove it
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): h.GetRaftAddress()})
+	if other := l.n.namesake(ctx, h); other != nil && other.GetIncarnation() == h.GetIncarnation() {
+		return refused("the caller is a copy of site %s, which answers at its address", h.GetSite())
+	}
+	return nil
 }
 
 // answer returns the response to a hello that doesn't open a channel.
@@ -203,6 +216,8 @@ func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.
 	if err := l.n.authorizeMember(ctx, h.GetGroup(), h.GetSite()); err != nil {
 		return &treev1.RaftReply{Refusal: err.Error(), Removed: errors.Is(err, ErrRemoved)}
 	}
+	l.n.book.hear(h.GetSite(), map[string]string{
+		h.GetSite(): cmp.Or(h.GetRaftAddress(), h.GetJoin().GetMember().GetRaftAddress())})
 	switch {
 	case h.GetIdentify() != nil:
 		return &treev1.RaftReply{Identify: l.n.identity()}
@@ -247,7 +262,7 @@ func (a advertised) String() string  { return string(a) }
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
 		Site: n.cfg.Site, Group: n.cfg.Group, Incarnation: n.cfg.Incarnation, Founding: n.cfg.Members,
-		FabricAddress: n.cfg.FabricAdvertise,
+		FabricAddress: n.cfg.FabricAdvertise, Run: n.run,
 	}
 	if r := n.raft.Load(); r != nil {
 		id.LastIndex = r.LastIndex()
@@ -255,7 +270,8 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		_, id.RootRaftAddress = leader(r)
 		id.Root = n.rootAddr()
 		if !id.Empty {
-			id.Members = n.memberSites()
+			id.Members, id.RaftAddresses = n.memberSites(), n.addresses()
+			id.RaftAddresses[n.cfg.Site] = n.cfg.RaftAdvertise
 		}
 	}
 	return id

@@ -31,7 +31,7 @@ func (n *Node) Servers() []Server {
 	var out []Server
 	for _, s := range future.Configuration().Servers {
 		site, _ := splitID(s.ID)
-		out = append(out, Server{ID: string(s.ID), Site: site, Addr: string(s.Address),
+		out = append(out, Server{ID: string(s.ID), Site: site, Addr: n.addressOf(s),
 			Voter: s.Suffrage == raft.Voter, Leader: s.ID == lead})
 	}
 	slices.SortFunc(out, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
@@ -91,7 +91,7 @@ func (n *Node) incarnations(ctx context.Context, servers []raft.Server) map[raft
 		}
 		wg.Go(func() {
 			site, _ := splitID(s.ID)
-			id, err := n.identifyAt(ctx, string(s.Address), site)
+			id, err := n.identifyAt(ctx, n.addressOf(s), site)
 			mu.Lock()
 			defer mu.Unlock()
 			if out[s.ID] = ""; err == nil {

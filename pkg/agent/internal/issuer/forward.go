@@ -77,23 +77,23 @@ func (i *Issuer) next() (out []string) {
 			out = append(out, m.GetFabricAddress())
 		}
 	}
-	if len(out) > 0 {
+	if len(out) > 0 && i.Node.Roster().Root != "" {
 		return out
 	}
-	// After a start the catalog may be empty until there is a root. The raft group is known, or for a site that has not
-	// become a member yet, who can add it. The members mostly have the same port.
+	// Until there is a root, the catalog may be empty or have old addresses. The raft group is known, or for a site that
+	// has not become a member yet, who can add it. The members mostly have the same port.
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
-	known := maps.Clone(i.Config.Raft.Members)
-	for _, s := range i.Node.Servers() {
-		if known == nil {
-			known = map[string]string{}
+	add := func(site, raftAddr string) {
+		host, _, err := net.SplitHostPort(raftAddr)
+		if addr := net.JoinHostPort(host, port); err == nil && site != i.Config.Site && !slices.Contains(out, addr) {
+			out = append(out, addr)
 		}
-		known[s.Site] = s.Addr
 	}
-	for _, site := range slices.Sorted(maps.Keys(known)) {
-		if host, _, err := net.SplitHostPort(known[site]); err == nil && site != i.Config.Site {
-			out = append(out, net.JoinHostPort(host, port))
-		}
+	for _, site := range slices.Sorted(maps.Keys(i.Config.Raft.Members)) {
+		add(site, i.Config.Raft.Members[site])
+	}
+	for _, s := range i.Node.Servers() {
+		add(s.Site, s.Addr)
 	}
 	return out
 }

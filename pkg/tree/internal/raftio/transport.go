@@ -34,6 +34,11 @@ func NewTransport(net *raft.NetworkTransport) *transport {
 }
 
 func (t *transport) pass(rpc raft.RPC) {
+	if vote, ok := rpc.Command.(*raft.RequestVoteRequest); ok {
+		// Raft remembers its vote by the candidate's address, and repeats it for that address. After members have
+		// swapped addresses, that would be a second vote in one term.
+		vote.Addr = []byte(addressOf(raft.ServerID(vote.ID), raft.ServerAddress(vote.Addr)))
+	}
 	select {
 	case <-t.closed:
 	case t.rpcs <- rpc:

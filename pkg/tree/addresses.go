@@ -1,0 +1,202 @@
+package tree
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// addressBook has the raft addresses of servers that may have moved. A wrong address does no harm, since a listener
+// accepts only messages for its own server ID.
+type addressBook struct {
+	changed notify.Notifier // when told changes
+
+	mu sync.Mutex
+	// found is where servers answered last. Those that are missing are dialled as in raft's configuration.
+	found map[raft.ServerID]string
+	// told has what each other member has said: addresses by site.
+	told map[string]map[string]string
+}
+
+// address returns the address to dial for a server. stored is the one in raft's configuration.
+func (b *addressBook) address(id raft.ServerID, stored string) string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if addr, ok := b.found[id]; ok {
+		return addr
+	}
+	return stored
+}
+
+// setFound records where a server answers; "": nowhere, or there was no reason to look.
+func (b *addressBook) setFound(id raft.ServerID, addr string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.found == nil {
+		b.found = map[raft.ServerID]string{}
+	}
+	if b.found[id] = addr; addr == "" {
+		delete(b.found, id)
+	}
+}
+
+// hear records the addresses that a member has named, by site.
+func (b *addressBook) hear(member string, addrs map[string]string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.told == nil {
+		b.told = map[string]map[string]string{}
+	}
+	if b.told[member] == nil || len(b.told[member]) > 4*MaxMembers {
+		b.told[member] = map[string]string{}
+	}
+	for site, addr := range addrs {
+		if addr != "" && addr != b.told[member][site] && message.ValidText(site, addr) {
+			b.told[member][site] = addr
+			b.changed.Notify()
+		}
+	}
+}
+
+// heardOf returns the addresses that members have named for a site, its own word first.
+func (b *addressBook) heardOf(site string) []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	out := []string{b.told[site][site]}
+	for _, member := range slices.Sorted(maps.Keys(b.told)) {
+		out = append(out, b.told[member][site])
+	}
+	return out
+}
+
+// addressOf returns the current raft address of a server, as far as this member knows it.
+func (n *Node) addressOf(s raft.Server) string {
+	if s.ID == n.id {
+		return n.cfg.RaftAdvertise
+	}
+	return n.book.address(s.ID, string(s.Address))
+}
+
+// locateMembers looks for the servers that may have moved, until ctx ends.
+func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
+	changed, stop := n.book.changed.Watch()
+	defer stop()
+	tick := time.NewTicker(2 * n.cfg.Timeouts.Stream)
+	defer tick.Stop()
+	for {
+		var wg sync.WaitGroup
+		for _, s := range r.GetConfiguration().Configuration().Servers {
+			if s.ID != n.id {
+				wg.Go(func() { n.book.setFound(s.ID, n.locate(ctx, s)) })
+			}
+		}
+		wg.Wait()
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-changed:
+		}
+	}
+}
+
+// locate returns the address at which a server's site answers; "" if there is none, or only the stored one is known.
+// The stored address comes first, so that a copy of a server does not replace one that still runs.
+func (n *Node) locate(ctx context.Context, s raft.Server) string {
+	site, _ := splitID(s.ID)
+	var candidates []string
+	for _, addr := range append([]string{string(s.Address), n.addressOf(s), n.cfg.Members[site],
+		n.Catalog().Member(site).GetRaftAddress()}, n.book.heardOf(site)...) {
+		if addr != "" && !slices.Contains(candidates, addr) {
+			candidates = append(candidates, addr)
+		}
+	}
+	if len(candidates) < 2 {
+		return ""
+	}
+	for _, addr := range candidates {
+		id := n.probe(ctx, addr, site)
+		if id == nil {
+			continue
+		}
+		// An agent that listens on several addresses may still answer at one that it no longer advertises.
+		if own := id.GetFounding()[site]; own != addr && own != "" && !isWildcard(own) {
+			if there := n.probe(ctx, own, site); there != nil && there.GetRun() == id.GetRun() {
+				return own
+			}
+		}
+		return addr
+	}
+	return ""
+}
+
+// isWildcard reports whether an address stands for all addresses of a machine.
+func isWildcard(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	return host == "" || net.ParseIP(host).IsUnspecified()
+}
+
+// probe returns the identity of a site at a raft address; nil if it does not answer there soon.
+func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyResponse {
+	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.silence(), n.cfg.Timeouts.Call/2))
+	defer cancel()
+	id, _ := n.identifyAt(ctx, addr, site)
+	return id
+}
+
+// namesake returns the agent that answers at the address of the caller's site, if that is not the caller itself.
+func (n *Node) namesake(ctx context.Context, caller *treev1.RaftHello) *treev1.IdentifyResponse {
+	for _, s := range n.Servers() {
+		if s.Site != caller.GetSite() {
+			continue
+		}
+		if id := n.probe(ctx, s.Addr, s.Site); id != nil && id.GetRun() != caller.GetRun() {
+			return id
+		}
+	}
+	return nil
+}
+
+// storeAddresses writes the current addresses of the servers to raft's configuration. No server's vote changes.
+func (l *leadership) storeAddresses() error {
+	done, err := l.lockMembers(l.ctx) // else a server that was just removed could be added again
+	if err != nil {
+		return err
+	}
+	defer done()
+	servers, err := l.servers()
+	if err != nil {
+		return err
+	}
+	servers = slices.Clone(servers)
+	for i, s := range servers {
+		addr := raft.ServerAddress(l.n.addressOf(s))
+		// Raft refuses an address twice. While another server still has it, as when two have swapped theirs, a zero
+		// before the port makes it another text for the same address.
+		for slices.ContainsFunc(servers, func(o raft.Server) bool { return o.ID != s.ID && o.Address == addr }) {
+			host, port, _ := net.SplitHostPort(string(addr))
+			addr = raft.ServerAddress(net.JoinHostPort(host, "0"+port))
+		}
+		if addr == s.Address {
+			continue
+		}
+		// For a server that has a vote, AddNonvoter changes only the address.
+		if err := l.raft.AddNonvoter(s.ID, addr, 0, l.n.cfg.Timeouts.Call).Error(); err != nil {
+			return fmt.Errorf("server %s: %w", s.ID, err)
+		}
+		servers[i].Address = addr
+		site, _ := splitID(s.ID)
+		l.n.log.Info("a member has a new address", "member", site, "address", string(addr))
+	}
+	return nil
+}
