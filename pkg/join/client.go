@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -33,18 +34,23 @@ var ErrNoAnswer = errors.New("no agent can answer now")
 // Dialer opens a connection to an address.
 type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
+// orDirect returns dial or, if that is nil, a dialer that connects directly.
+func orDirect(dial Dialer) Dialer {
+	if dial != nil {
+		return dial
+	}
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	}
+}
+
 // Ask calls the join service at an address without showing a certificate. conf is from package identity.
 func Ask[Res any](
 	ctx context.Context, dial Dialer, addr string, conf *tls.Config,
 	call func(context.Context, joinv1.JoinServiceClient) (*Res, error),
 ) (*Res, error) {
-	if dial == nil {
-		dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
-		}
-	}
 	conn, err := grpc.NewClient("passthrough:///"+addr,
-		append(callerr.Options(dial, credentials.NewTLS(conf)), grpc.WithDisableServiceConfig())...)
+		append(callerr.Options(orDirect(dial), credentials.NewTLS(conf)), grpc.WithDisableServiceConfig())...)
 	if err != nil {
 		return nil, err
 	}
@@ -85,15 +91,28 @@ func untrusted(err error) bool {
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
+	res, _, err := apply(ctx, dial, addrs, sums, group, req)
+	return res, err
+}
+
+// apply is Apply, and also returns who has answered.
+func apply(
+	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
+) (*joinv1.JoinResponse, contact, error) {
 	var errs []error
 	foreign := 0
 	for _, addr := range addrs {
-		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, Related(group)),
+		var agent atomic.Pointer[identity.ID]
+		allow := func(id identity.ID) error {
+			agent.Store(&id)
+			return Related(group)(id)
+		}
+		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, allow),
 			func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 				return c.Join(ctx, req)
 			})
 		if err == nil {
-			return res, nil
+			return res, contact{addr, *agent.Load()}, nil
 		}
 		why := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
 		if untrusted(err) {
@@ -101,15 +120,15 @@ func Apply(
 			why = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
 		}
 		if !Transient(err) {
-			return nil, why
+			return nil, contact{}, why
 		}
 		errs = append(errs, why)
 	}
 	if len(errs) == 0 {
-		return nil, errors.New("no address of an agent was given")
+		return nil, contact{}, errors.New("no address of an agent was given")
 	}
 	if foreign == len(errs) {
-		return nil, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed", errors.Join(errs...))
+		return nil, contact{}, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed", errors.Join(errs...))
 	}
-	return nil, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(errs...))
+	return nil, contact{}, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(errs...))
 }

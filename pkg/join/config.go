@@ -63,6 +63,8 @@ type Site struct {
 	HTTPListen string
 	// Parents are the fabric addresses of the agents above; none at headquarters.
 	Parents []string
+	// fallbackParents are fabric addresses of agents further up.
+	fallbackParents []string
 	// Members are the raft addresses of the group's members by name, including this one; nil: it is alone.
 	Members map[string]string
 	// Registry of the site. Without a type, the agent has one of its own, for this machine only.
@@ -118,6 +120,9 @@ func (s *Site) Config() ([]byte, error) {
 	}
 	if len(s.Parents) > 0 {
 		fabric = append(fabric, entry{"parents", s.Parents})
+	}
+	if len(s.fallbackParents) > 0 {
+		fabric = append(fabric, entry{"fallbackParents", s.fallbackParents})
 	}
 	doc := []entry{
 		{"site", s.Name}, {"group", s.Group}, {"dataDir", cmp.Or(s.DataDir, defaultDataDir)},

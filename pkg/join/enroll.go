@@ -89,12 +89,15 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	if err != nil {
 		return "", err
 	}
-	res, err := again(ctx, e, func(ctx context.Context) (*joinv1.JoinResponse, error) {
-		return Apply(ctx, e.Dial, e.Addresses, e.Authorities, s.Group, req)
+	var joined contact
+	res, err := again(ctx, e, func(ctx context.Context) (res *joinv1.JoinResponse, err error) {
+		res, joined, err = apply(ctx, e.Dial, e.Addresses, e.Authorities, s.Group, req)
+		return res, err
 	})
 	if err != nil {
 		return "", err
 	}
+	s.Parents, s.fallbackParents = e.parents(ctx, joined, res.GetParents())
 	return file, e.write(file, key, res)
 }
 
@@ -222,11 +225,8 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 	if own, ok := key.Public().(*ecdsa.PublicKey); !ok || !own.Equal(chain[0].PublicKey) {
 		return errors.New("the certificate in the answer is for another key")
 	}
-	s.TrustDomain, s.Parents, s.Members, s.Settings = td, res.GetParents(), res.GetMembers(), res.GetSettings()
+	s.TrustDomain, s.Members, s.Settings = td, res.GetMembers(), res.GetSettings()
 	s.Checks = res.GetRolloutChecks()
-	if len(s.Parents) == 0 && s.Group != grouppath.Headquarters(s.Group) {
-		s.Parents = e.Addresses
-	}
 	if s.Group == grouppath.Headquarters(s.Group) {
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
 		s.Lifetime = res.GetCertificateLifetime().AsDuration()

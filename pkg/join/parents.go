@@ -1,0 +1,82 @@
+package join
+
+import (
+	"context"
+	"crypto/tls"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// probeTimeout bounds the test whether an agent answers at an address.
+const probeTimeout = 3 * time.Second
+
+// contact is an agent, and the address at which it has answered.
+type contact struct {
+	addr string
+	id   identity.ID
+}
+
+// parents returns the addresses for fabric.parents and fabric.fallbackParents. advertised are those of the group above,
+// as headquarters knows them. They may be private ones, so the address at which the site has joined counts first.
+func (e *Enrollment) parents(ctx context.Context, joined contact, advertised []string) (parents, fallback []string) {
+	above := grouppath.Parent(e.Site.Group)
+	switch {
+	case above == "":
+		return nil, nil
+	case len(advertised) == 0:
+		return e.Addresses, nil
+	case slices.Contains(advertised, joined.addr):
+		return advertised, nil
+	}
+	var sites []string
+	for _, c := range e.probe(ctx, joined, advertised) {
+		switch {
+		case c.id.Group == above && !slices.Contains(sites, c.id.Site):
+			parents, sites = append(parents, c.addr), append(sites, c.id.Site)
+		case c.id.Site == "" && joined.id.Group == above && !slices.Contains(advertised, c.addr):
+			parents = append(parents, c.addr) // the user has named it; its agent may be down
+		}
+	}
+	switch {
+	case len(parents) > 0:
+		return parents, nil
+	case grouppath.Below(above, joined.id.Group):
+		return advertised, []string{joined.addr}
+	}
+	return advertised, nil
+}
+
+// probe returns who answers at the addresses that the user gave and at the advertised ones, after the contact that is
+// known. Where no agent answers, the ID is empty.
+func (e *Enrollment) probe(ctx context.Context, known contact, advertised []string) []contact {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	contacts := []contact{known}
+	for _, addr := range slices.Concat(e.Addresses, advertised) {
+		if !slices.ContainsFunc(contacts, func(c contact) bool { return c.addr == addr }) {
+			contacts = append(contacts, contact{addr: addr})
+		}
+	}
+	var wg sync.WaitGroup
+	for i := range contacts[1:] {
+		c := &contacts[i+1]
+		wg.Go(func() {
+			conn, err := orDirect(e.Dial)(ctx, c.addr)
+			if err != nil {
+				return
+			}
+			defer conn.Close()
+			var id identity.ID
+			conf := identity.PinnedTLS(Protocol, e.Authorities, func(of identity.ID) error { id = of; return nil })
+			if tls.Client(conn, conf).HandshakeContext(ctx) == nil {
+				c.id = id
+			}
+		})
+	}
+	wg.Wait()
+	return contacts
+}
