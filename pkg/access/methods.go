@@ -47,14 +47,15 @@ const (
 
 // Methods has every method that an agent serves.
 var Methods = map[string]Method{
-	treeService + "Attach":   {Agents: Below},
-	treeService + "Tunnel":   {Agents: Below},
+	// Members relay the calls of the groups below to their root.
+	treeService + "Attach":   {Agents: Members | Below},
+	treeService + "Tunnel":   {Agents: Members | Below},
 	treeService + "Follow":   {Agents: Members},
 	treeService + "Propose":  {Agents: Members},
 	treeService + "Vouch":    {Agents: Members},
 	treeService + "Identify": {Agents: Members | Below},
 
-	treeService + "GetRecords": {Agents: Below},
+	treeService + "GetRecords": {Agents: Members | Below},
 
 	transferService + "Fetch":       {Agents: Members | Below | Above},
 	transferService + "FindMissing": {Agents: Members | Below | Above},

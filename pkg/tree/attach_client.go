@@ -1,12 +1,12 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -110,15 +110,22 @@ type attempt struct {
 }
 
 // attachToAny attaches to the first address, beginning at first, that leads to a root. It returns when that
-// stream ends.
+// stream ends. If the root can't be reached where members redirect to, they are asked to relay.
 func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first int, fallback bool) attempt {
 	var errs []error
 	refusals := 0
+	var order []int // of the addresses: first all, then those that are asked to relay
 	for i := range addrs {
-		at := (first + i) % len(addrs)
+		order = append(order, (first+i)%len(addrs))
+	}
+	for i := 0; i < len(order); i++ {
+		at, relay := order[i], i >= len(addrs)
 		addr, path := addrs[at], addrs[at]
-		for range maxRedirects {
-			attached, redirect, err := a.session(ctx, addr, fallback)
+		if relay {
+			path += " as a relay"
+		}
+		for hop := range maxRedirects {
+			attached, redirect, err := a.session(ctx, addr, fallback, relay)
 			if ctx.Err() != nil || attached && !isParentFault(err) {
 				if attached && addr == addrs[at] && !errors.Is(err, errAgain) {
 					at = (at + 1) % len(addrs)
@@ -129,7 +136,13 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 				a.head.Store(0) // its revision of headquarters may be invalid too
 				a.noteDetached(fmt.Errorf("%s: %w", path, err))
 			}
-			if redirect == "" || redirect == addr {
+			if redirect != "" && hop == 0 && !relay {
+				order = append(order, at)
+			}
+			if relay && redirect != "" {
+				err = errors.New("it does not relay now, or its agent is too old for that")
+			}
+			if redirect == "" || redirect == addr || relay {
 				errs = append(errs, fmt.Errorf("%s: %w", path, err))
 				if isRefusal(err) {
 					refusals++
@@ -150,7 +163,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 
 // session attaches to one address and serves the stream until it ends.
 func (a *attachClient) session(ctx context.Context, addr string,
-	fallback bool) (attached bool, redirect string, err error) {
+	fallback, relay bool) (attached bool, redirect string, err error) {
 	n := a.l.n
 	h := newLiveStream(ctx)
 	var wg sync.WaitGroup
@@ -173,6 +186,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		return false, "", why(err)
 	}
 	hello := a.hello()
+	hello.Relay = relay
 	// If the stream has already ended, Recv returns the reason or the redirect.
 	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {
@@ -192,7 +206,15 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	}
 	answer.Stop()
 	h.touch()
+	routes := &parentRoutes{a: a, group: welcome.GetGroup(), gate: Peer{Site: gateOf(welcome), Addr: addr},
+		configured: n.cfg.Parents}
+	if fallback {
+		routes.configured = n.cfg.FallbackParents
+	}
+	routes.setMembers(welcome.GetParents())
+	routes.publish(welcome.GetParents().GetMembers(), nil) // before the first record needs a source
 	a.welcomed(welcome, addr, fallback)
+	wg.Go(func() { routes.run(h.ctx) })
 	wg.Go(func() { h.watch(n.cfg.Timeouts.Silence) })
 	wg.Go(func() { a.watchDemand(h, hello.GetDemand()) })
 	wg.Go(func() { a.keepTunnel(h, addr) })
@@ -207,7 +229,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if fallback {
 		wg.Go(func() { a.watchForParent(h) })
 	}
-	return true, "", why(a.receive(h, stream, welcome, addr, hello.GetDemand()))
+	return true, "", why(a.receive(h, stream, welcome, routes, hello.GetDemand()))
 }
 
 func (a *attachClient) hello() *treev1.Hello {
@@ -226,10 +248,10 @@ func (a *attachClient) checkWelcome(stream attachClientStream, w *treev1.Welcome
 		return message.Errorf("the first answer is neither a welcome nor a redirect")
 	case !grouppath.Below(a.l.n.cfg.Group, w.GetGroup()):
 		return refused("group %.80q is not above %s: correct fabric.parents", w.GetGroup(), a.l.n.cfg.Group)
-	case !message.ValidText(w.GetGroup(), w.GetSite()):
+	case !message.ValidText(w.GetGroup(), w.GetSite(), w.GetRelay()):
 		return message.Errorf("malformed welcome")
 	}
-	if err := a.l.n.cfg.AuthorizePeer(stream.Context(), w.GetGroup(), w.GetSite()); err != nil {
+	if err := a.l.n.cfg.AuthorizePeer(stream.Context(), w.GetGroup(), gateOf(w)); err != nil {
 		return refused("parent: %v", err)
 	}
 	return checkParents(w.GetParents())
@@ -247,17 +269,8 @@ func checkParents(p *treev1.Parents) error {
 	return nil
 }
 
-// reachableMembers returns the members of the parent group. A site that listens on all addresses and has no
-// fabric.advertise reports 0.0.0.0, which others can't dial: it gets the address at which it was reached.
-func reachableMembers(p *treev1.Parents, site, addr string) []*treev1.ParentMember {
-	for _, m := range p.GetMembers() {
-		host, _, _ := net.SplitHostPort(m.GetFabricAddress())
-		if ip := net.ParseIP(host); m.GetSite() == site && ip != nil && ip.IsUnspecified() {
-			m.FabricAddress = addr
-		}
-	}
-	return p.GetMembers()
-}
+// gateOf returns the site from which a welcome has arrived: the parent's root, or a member that relays.
+func gateOf(w *treev1.Welcome) string { return cmp.Or(w.GetRelay(), w.GetSite()) }
 
 func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.l.n.metrics.attachments.Inc()
@@ -265,8 +278,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 		"fallback", fallback)
 	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
-		a.group, a.members, a.state, a.reason, a.foreignEpoch = w.GetGroup(),
-			reachableMembers(w.GetParents(), w.GetSite(), addr), "", "", ""
+		a.group, a.state, a.reason, a.foreignEpoch = w.GetGroup(), "", "", ""
 		a.detached, a.attached, a.cutOff, a.unpublished = time.Time{}, time.Now(), nil, nil
 		switch {
 		case w.GetForeignEpoch():
@@ -366,18 +378,10 @@ func (a *attachClient) watchForParent(h *liveStream) {
 	n := a.l.n
 	for pause(h.ctx, n.cfg.Timeouts.Probe) {
 		for _, addr := range n.cfg.Parents {
-			ctx, cancel := context.WithTimeout(h.ctx, n.cfg.Timeouts.Call)
-			conn, err := n.cfg.Dial(ctx, addr)
-			if err == nil {
-				var id *treev1.IdentifyResponse
-				id, err = treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{})
-				if err == nil && id.GetRoot() != "" && grouppath.Below(n.cfg.Group, id.GetGroup()) {
-					cancel()
-					h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
-					return
-				}
+			if id := a.identify(h.ctx, addr); id.GetRoot() != "" && grouppath.Below(n.cfg.Group, id.GetGroup()) {
+				h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
+				return
 			}
-			cancel()
 		}
 	}
 }

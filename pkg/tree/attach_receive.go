@@ -20,7 +20,7 @@ import (
 
 // receive processes the parent's messages. Each is committed before the next is read, so flow control bounds
 // what is in flight.
-func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, addr string,
+func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, routes *parentRoutes,
 	demand *catalogv1.Scope) error {
 	ancestors := w.GetAncestors()
 	var access *catalogv1.Access // as the parent reported it last
@@ -73,7 +73,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if err := checkParents(k.Parents); err != nil {
 				return err
 			}
-			a.set(func() { a.members = reachableMembers(k.Parents, w.GetSite(), addr) })
+			routes.setMembers(k.Parents)
 		case *treev1.AttachResponse_Redirect:
 			return errAgain
 		default:

@@ -36,11 +36,7 @@ func (s *service) Attach(stream attachServerStream) error {
 	n := s.n
 	l := n.leadership.Load()
 	if l == nil {
-		r := &treev1.Redirect{Group: n.cfg.Group}
-		if site, _ := n.rootSite(); site != n.cfg.Site {
-			r.FabricAddress = n.rootAddr()
-		}
-		return stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{Redirect: r}})
+		return n.relayAttach(stream)
 	}
 	return n.serveStream(l, stream.Context(), n.cfg.Timeouts.Silence,
 		func(h *liveStream) error { return l.serveChild(h, stream) })
@@ -119,10 +115,7 @@ func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
 	if err := checkProgress(h.GetProgress()); err != nil {
 		return err
 	}
-	if err := l.n.cfg.AuthorizePeer(ctx, h.GetGroup(), h.GetSite()); err != nil {
-		return refused("%v", err)
-	}
-	return nil
+	return l.n.authorizeChild(ctx, h.GetGroup(), h.GetSite())
 }
 
 func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error) {

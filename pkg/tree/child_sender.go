@@ -130,7 +130,7 @@ func (s *childSender) welcome() error {
 	}
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: &treev1.Welcome{
 		Group: n.cfg.Group, Site: n.cfg.Site, Position: v.Position(), Ancestors: snap.Ancestors(),
-		Parents: s.parents, ForeignEpoch: s.foreign,
+		Parents: s.parents, ForeignEpoch: s.foreign, Relay: relayOf(s.stream.Context()),
 	}}})
 }
 

@@ -133,12 +133,16 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite()) {
 		return nil, toStatus(message.Errorf("a request for %d records", len(req.GetRefs())))
 	}
-	if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
-		return nil, toStatus(refused("%v", err))
-	}
 	l := n.leadership.Load()
 	if l == nil {
-		return nil, toStatus(ErrNotRoot)
+		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		if err != nil {
+			return nil, toStatus(err)
+		}
+		return root.GetRecords(ctx, req)
+	}
+	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
+		return nil, toStatus(err)
 	}
 	l.mu.Lock()
 	c := l.children[req.GetGroup()]

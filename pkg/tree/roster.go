@@ -31,8 +31,8 @@ type Roster struct {
 	// Sharing are the members with a working registry that share this one's storage, including itself: the
 	// carrier first, then by name. Empty if this site shares its storage with no other.
 	Sharing []Peer
-	// Parents are the members of the parent group that have a registry; those with a working registry come
-	// first.
+	// Parents are the members of the parent group from which content can be fetched, at the addresses at which
+	// this group reaches them; those with a working registry come first.
 	Parents []Peer
 	// Parent is the group to which this one is attached; empty while it is detached.
 	Parent string

@@ -106,7 +106,7 @@ func (c tunnelCredentials) Clone() credentials.TransportCredentials {
 func (s *service) Tunnel(stream grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
 	l := s.n.leadership.Load()
 	if l == nil {
-		return toStatus(ErrNotRoot)
+		return s.n.relayTunnel(stream)
 	}
 	return s.n.serveStream(l, stream.Context(), s.n.cfg.Timeouts.Silence,
 		func(h *liveStream) error { return l.serveTunnel(h, stream) })
@@ -122,8 +122,8 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 	if hello.GetGroup() == "" || hello.GetSite() == "" || !message.ValidText(hello.GetGroup(), hello.GetSite()) {
 		return message.Errorf("malformed hello of a tunnel")
 	}
-	if err := l.n.cfg.AuthorizePeer(h.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
-		return refused("%v", err)
+	if err := l.n.authorizeChild(h.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
+		return err
 	}
 	h.busy.Store(true) // a tunnel may be idle forever; the connection and Attach detect when the child is gone
 	near, far := net.Pipe()

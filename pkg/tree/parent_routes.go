@@ -1,0 +1,136 @@
+package tree
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// parentRoutes finds the addresses at which this group reaches the members of its parent group, while one stream is
+// attached. The addresses that they advertise may be private ones, behind NAT, forwarded ports or a load balancer.
+type parentRoutes struct {
+	a     *attachClient
+	group string // the parent group
+	// gate is the member at the other end of the stream's connection, and the address of that.
+	gate Peer
+	// configured are the addresses in the configuration, of the parents or of the fallback parents.
+	configured []string
+
+	members atomic.Pointer[treev1.Parents] // as the parent reported them last
+	changed notify.Notifier
+}
+
+// setMembers stores the members that the parent reports.
+func (p *parentRoutes) setMembers(members *treev1.Parents) {
+	p.members.Store(members)
+	p.changed.Notify()
+}
+
+// run keeps the group's sources of content current until ctx ends. It looks again while a member has no route.
+func (p *parentRoutes) run(ctx context.Context) {
+	changed, stop := p.changed.Watch()
+	defer stop()
+	pauses := backoff{limit: 20 * p.a.l.n.cfg.Timeouts.Probe}
+	var found map[string]string
+	for {
+		members := p.members.Load().GetMembers()
+		p.publish(members, found)
+		var again <-chan time.Time
+		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.isCertain(m, members) }) {
+			if found = p.search(ctx, members); ctx.Err() != nil {
+				return
+			}
+			p.publish(members, found)
+			if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool {
+				return m.GetSite() != p.gate.Site && found[m.GetSite()] == ""
+			}) {
+				again = time.After(pauses.step())
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+			pauses.reset()
+		case <-again:
+		}
+	}
+}
+
+// isDirect reports whether the gate is reached at the address that it advertises. Then the others probably are, too.
+func (p *parentRoutes) isDirect(members []*treev1.ParentMember) bool {
+	return slices.ContainsFunc(members, func(m *treev1.ParentMember) bool {
+		return m.GetSite() == p.gate.Site && m.GetFabricAddress() == p.gate.Addr
+	})
+}
+
+// isCertain reports whether the route to a member is known without a search.
+func (p *parentRoutes) isCertain(m *treev1.ParentMember, members []*treev1.ParentMember) bool {
+	return m.GetSite() == p.gate.Site || p.isDirect(members) && slices.Contains(p.configured, m.GetFabricAddress())
+}
+
+// search asks who answers at the configured addresses and at the advertised ones, and returns an address for each
+// site that does. A configured one wins.
+func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMember) map[string]string {
+	addrs := slices.Clone(p.configured)
+	for _, m := range members {
+		if addr := m.GetFabricAddress(); m.GetSite() != p.gate.Site && !slices.Contains(addrs, addr) && !isWildcard(addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	answers := make([]*treev1.IdentifyResponse, len(addrs))
+	var wg sync.WaitGroup
+	for i, addr := range addrs {
+		wg.Go(func() { answers[i] = p.a.identify(ctx, addr) })
+	}
+	wg.Wait()
+	found := map[string]string{}
+	for i, id := range answers {
+		if id.GetGroup() == p.group && found[id.GetSite()] == "" {
+			found[id.GetSite()] = addrs[i]
+		}
+	}
+	return found
+}
+
+// publish makes the members that have a route the group's sources. If none has, the gate is the source, also if it is
+// a witness: any member passes content on.
+func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]string) {
+	var sources []*treev1.ParentMember
+	for _, m := range members {
+		m = proto.CloneOf(m)
+		switch {
+		case m.Site == p.gate.Site:
+			m.FabricAddress = p.gate.Addr
+		case p.isCertain(m, members):
+		case found[m.Site] != "":
+			m.FabricAddress = found[m.Site]
+		case !p.isDirect(members):
+			continue
+		}
+		sources = append(sources, m)
+	}
+	if len(sources) == 0 && len(members) > 0 {
+		sources = append(sources, &treev1.ParentMember{Site: p.gate.Site, FabricAddress: p.gate.Addr, Well: true})
+	}
+	p.a.set(func() { p.a.members = sources })
+}
+
+// identify returns the identity of the agent at a fabric address; nil if none answers.
+func (a *attachClient) identify(ctx context.Context, addr string) *treev1.IdentifyResponse {
+	ctx, cancel := context.WithTimeout(ctx, a.l.n.cfg.Timeouts.Call)
+	defer cancel()
+	conn, err := a.l.n.cfg.Dial(ctx, addr)
+	if err != nil {
+		return nil
+	}
+	id, _ := treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{})
+	return id
+}

@@ -1,0 +1,170 @@
+package tree
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// A child may reach only some members of its parent group: those behind a forwarded port, or the one that a load
+// balancer chooses. Such a member checks who the child is, and relays its calls to the root. The root believes it,
+// since any member could be the root itself.
+
+// Metadata of a relayed call.
+const (
+	relayKey     = "fanout-relay"          // the site that relays
+	relayFromKey = "fanout-relay-from-bin" // the host from which the child connects
+)
+
+// relayOf returns the site that has relayed a call; "" if none has.
+func relayOf(ctx context.Context) string {
+	if sites := metadata.ValueFromIncomingContext(ctx, relayKey); len(sites) > 0 {
+		return sites[0]
+	}
+	return ""
+}
+
+// callerHost returns the host from which a caller connects; "" if it is not known.
+func callerHost(ctx context.Context) string {
+	if from := metadata.ValueFromIncomingContext(ctx, relayFromKey); len(from) > 0 && message.ValidText(from[0]) {
+		return from[0]
+	}
+	p, ok := peer.FromContext(ctx)
+	if !ok || p.Addr == nil {
+		return ""
+	}
+	host, _, _ := net.SplitHostPort(p.Addr.String())
+	return host
+}
+
+// authorizeChild returns an error unless the caller is this site of a child group, or a member that relays for it.
+func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
+	if relay := relayOf(ctx); relay != "" {
+		return n.authorizeMember(ctx, n.cfg.Group, relay)
+	}
+	if err := n.cfg.AuthorizePeer(ctx, group, site); err != nil {
+		return refused("%v", err)
+	}
+	return nil
+}
+
+// dialFunc is the type of Config.Dial.
+type dialFunc = func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+
+// relayToRoot returns a client of the root, and the context in which to relay the call of a child.
+func (n *Node) relayToRoot(ctx context.Context, dial dialFunc, group, site string) (
+	context.Context, treev1.TreeServiceClient, error,
+) {
+	if err := n.authorizeChild(ctx, group, site); err != nil {
+		return nil, nil, err
+	}
+	addr := n.otherRootAddr()
+	if addr == "" || relayOf(ctx) != "" { // a call is relayed once, so it can't go round in circles
+		return nil, nil, ErrNotRoot
+	}
+	conn, err := dial(ctx, addr)
+	if err != nil {
+		return nil, nil, err
+	}
+	return metadata.AppendToOutgoingContext(ctx, relayKey, n.cfg.Site, relayFromKey, callerHost(ctx)),
+		treev1.NewTreeServiceClient(conn), nil
+}
+
+// otherRootAddr returns the fabric address of the root; "" if it is not known, or if raft has elected this member.
+func (n *Node) otherRootAddr() string {
+	if site, _ := n.rootSite(); site == n.cfg.Site {
+		return ""
+	}
+	return n.rootAddr()
+}
+
+// relayAttach serves a child at a member that is not the root: it names the root, or relays if the child asks for that.
+func (n *Node) relayAttach(child attachServerStream) error {
+	return relay(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
+		hello, root := first.GetHello(), n.otherRootAddr()
+		if !hello.GetRelay() || root == "" {
+			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{
+				Redirect: &treev1.Redirect{Group: n.cfg.Group, FabricAddress: root}}})
+		}
+		ctx, client, err := n.relayToRoot(ctx, n.cfg.Dial, hello.GetGroup(), hello.GetSite())
+		if err != nil {
+			return nil, err
+		}
+		return client.Attach(ctx)
+	})
+}
+
+// relayTunnel serves a tunnel at a member that is not the root.
+func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
+	return relay(n, child, func(ctx context.Context, first *treev1.TunnelRequest) (
+		grpc.BidiStreamingClient[treev1.TunnelRequest, treev1.TunnelResponse], error,
+	) {
+		hello := first.GetHello()
+		ctx, client, err := n.relayToRoot(ctx, n.cfg.DialTunnel, hello.GetGroup(), hello.GetSite())
+		if err != nil {
+			return nil, err
+		}
+		return client.Tunnel(ctx)
+	})
+}
+
+// relay copies messages between a child and the root until one of them ends its stream, or this node stops. open gets
+// the child's first message and returns the stream to the root; nil if it has answered the child itself.
+func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
+	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)) error {
+	ctx, cancel := context.WithCancelCause(child.Context())
+	defer cancel(nil)
+	silent := time.AfterFunc(n.cfg.Timeouts.Silence, func() { cancel(fmt.Errorf("%w: no hello", errSilent)) })
+	defer silent.Stop()
+	result := make(chan error, 1)
+	// A blocked Send or Recv ends only after the handler has returned, and so do these goroutines.
+	go func() {
+		result <- func() error {
+			first, err := child.Recv()
+			if silent.Stop(); err != nil {
+				return err
+			}
+			root, err := open(ctx, first)
+			if root == nil {
+				return err
+			}
+			go func() {
+				for req := first; root.Send(req) == nil; { // if it fails, root.Recv returns the reason
+					var err error
+					if req, err = child.Recv(); err != nil {
+						cancel(err)
+						return
+					}
+				}
+			}()
+			for err == nil {
+				var res *Res
+				if res, err = root.Recv(); err == nil {
+					err = child.Send(res)
+				}
+			}
+			return err
+		}()
+	}()
+	select {
+	case err := <-result:
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		return toStatus(err)
+	case <-ctx.Done():
+		return toStatus(context.Cause(ctx))
+	case <-n.stopped:
+		return toStatus(ErrStopped)
+	}
+}
