@@ -106,7 +106,7 @@ func (s *harborSetup) setUpAccount(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	rights := harbor.AgentRights(s.doc.Webhook != nil)
+	rights := s.rights()
 	account := view.HarborAccount{Name: s.login.prefix + x.name, Change: string(harbor.Created)}
 	missing := rights
 	if x.robot != nil {
@@ -133,23 +133,8 @@ func (s *harborSetup) setUpAccount(ctx context.Context) error {
 	}
 	account.PasswordFile = s.secretFile
 	s.doc.Account = account
+	s.wakeAgent(x)
 	return nil
-}
-
-// correctAccount gives an account the rights that it lacks, and lets it log in again.
-func (s *harborSetup) correctAccount(ctx context.Context, x *robotAccount, missing []harbor.Right) (change string, err error) {
-	usable := x.robot.Usable()
-	if len(missing) == 0 && usable {
-		return string(harbor.Unchanged), nil
-	}
-	if s.dryRun {
-		return string(harbor.Updated), nil
-	}
-	x.robot.Grant(missing)
-	if err = s.harbor.UpdateRobot(ctx, x.robot); err == nil && !usable {
-		x.secret, err = s.findSecret(ctx, x)
-	}
-	return string(harbor.Updated), err
 }
 
 // setUpSecret gives an account a new secret if none is known, and stores it.
@@ -170,7 +155,7 @@ func (s *harborSetup) setUpSecret(ctx context.Context, x *robotAccount) (change 
 		}
 		if x.robot == nil {
 			x.robot = &harbor.Robot{}
-			x.robot.Name, x.secret, err = s.harbor.CreateRobot(ctx, x.name, s.description(), harbor.AgentRights(s.doc.Webhook != nil))
+			x.robot.Name, x.secret, err = s.harbor.CreateRobot(ctx, x.name, s.description(), s.rights())
 		} else {
 			x.secret, err = s.harbor.RenewSecret(ctx, x.robot)
 		}

@@ -28,12 +28,13 @@ type harborSetup struct {
 	accounts                               []string         // names that the robot account can have
 	systemd                                *service.Systemd // runs the agent; nil: something else does
 
-	harbor *harbor.Client
-	config *config.Config // nil: there is none yet
-	login  agentLogin     // of the agent now
-	text   []byte         // of the configuration
-	env    func(name string) (string, bool)
-	doc    view.HarborSetup
+	harbor  *harbor.Client
+	version harbor.Version
+	config  *config.Config // nil: there is none yet
+	login   agentLogin     // of the agent now
+	text    []byte         // of the configuration
+	env     func(name string) (string, bool)
+	doc     view.HarborSetup
 }
 
 func (a *app) harborSetupCommand() *cobra.Command {
@@ -44,8 +45,10 @@ func (a *app) harborSetupCommand() *cobra.Command {
 		Long: `Create a robot account with the least rights that the agent on this machine needs, store its secret in a
 file, and at headquarters give each project a webhook that reports pushes. Later projects get theirs from the
 agent, but not in shadow mode: run the command again for them. What exists is checked and, if needed, corrected,
-so also run it whenever "fanoutctl doctor" reports a missing right or webhook. A right that the account has beyond
-these stays.
+so also run it whenever "fanoutctl doctor" reports a missing right or webhook. Also run it after an upgrade of Harbor,
+since the rights depend on its version, which must be 2.5 or later. A right that the account has beyond these
+stays, unless the account does not work with it. An account that has expired, or will within 30 days, no
+longer expires.
 
 The command prints the lines that the agent's configuration needs. With --write it also sets them there, and
 leaves the rest of the file as it is. What the agent uses now keeps working until you restart it.
@@ -163,6 +166,9 @@ func (s *harborSetup) run(ctx context.Context) error {
 	s.accounts = s.accountNames()
 	if s.remove {
 		return s.undo(ctx)
+	}
+	if err := s.readVersion(ctx); err != nil {
+		return err
 	}
 	if err := s.checkFiles(); err != nil {
 		return err

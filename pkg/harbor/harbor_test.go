@@ -16,7 +16,7 @@ import (
 // TestMissing: an account can find out which of its rights are missing in a project. Nobody else may manage webhooks.
 func TestMissing(t *testing.T) {
 	t.Parallel()
-	h := harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{ArtifactRight: true, NoQuotaRight: true}})
+	h := harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{ArtifactRight: true, DeleteRight: true, NoQuotaRight: true}})
 	srv := httptest.NewServer(h)
 	t.Cleanup(func() { srv.Close(); h.Close() })
 	for n := range 101 { // more than fit on a page

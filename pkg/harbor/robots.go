@@ -16,6 +16,8 @@ const (
 	projectLevel = "project"
 	// forever is the duration of an account that does not expire.
 	forever = -1
+	// expiryNotice is how long before its end an account expires soon.
+	expiryNotice = 30 * 24 * time.Hour
 )
 
 // Access is a permission, without where it applies.
@@ -52,6 +54,33 @@ type Robot struct {
 // Usable reports whether the account may log in.
 func (r *Robot) Usable() bool {
 	return !r.Disable && (r.ExpiresAt <= 0 || time.Now().Before(time.Unix(r.ExpiresAt, 0)))
+}
+
+// Expiry returns when the account expires; zero: never.
+func (r *Robot) Expiry() time.Time {
+	if r.ExpiresAt <= 0 {
+		return time.Time{}
+	}
+	return time.Unix(r.ExpiresAt, 0).UTC()
+}
+
+// ExpiresSoon reports whether the account has expired, or will within 30 days.
+func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expiry()) < expiryNotice }
+
+// RevokeHarmful removes the rights with which the account does not work in a version, and returns them.
+func (r *Robot) RevokeHarmful(v Version) (revoked []Right) {
+	for i := range r.Permissions {
+		p := &r.Permissions[i]
+		p.Access = slices.DeleteFunc(p.Access, func(a Access) bool {
+			right := Right{System: p.Kind == systemLevel, Resource: a.Resource, Action: a.Action}
+			if v.harmedBy(right) {
+				revoked = append(revoked, right)
+			}
+			return v.harmedBy(right)
+		})
+	}
+	r.Permissions = slices.DeleteFunc(r.Permissions, func(p Permission) bool { return len(p.Access) == 0 })
+	return revoked
 }
 
 // Lacks returns which of the rights the account does not have everywhere.
@@ -113,6 +142,20 @@ func (c *Client) Robot(ctx context.Context, name string) (*Robot, error) {
 	return &found[0], nil
 }
 
+// OwnRobot returns the account of this client; nil: it is no robot account of the whole Harbor. It needs the right to
+// list robots.
+func (c *Client) OwnRobot(ctx context.Context) (*Robot, error) {
+	for r, err := range list[Robot](ctx, c, "/robots", nil) {
+		if err != nil {
+			return nil, err
+		}
+		if r.Name == c.username {
+			return &r, nil
+		}
+	}
+	return nil, nil
+}
+
 // CreateRobot creates an account of the whole Harbor that does not expire. It returns its name with Harbor's
 // prefix, and its secret, which Harbor never shows again.
 func (c *Client) CreateRobot(ctx context.Context, name, description string, rights []Right) (login, secret string, err error) {
@@ -126,10 +169,10 @@ func (c *Client) CreateRobot(ctx context.Context, name, description string, righ
 	return created.Name, created.Secret, err
 }
 
-// UpdateRobot stores the rights of an account, and lets it log in from now on.
+// UpdateRobot stores the rights of an account, and enables it. If it expires soon, it no longer expires.
 func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
-	if !r.Usable() {
-		r.Disable, r.Duration, r.ExpiresAt = false, forever, forever
+	if r.Disable = false; r.ExpiresSoon() {
+		r.Duration, r.ExpiresAt = forever, forever
 	}
 	_, err := c.call(ctx, http.MethodPut, fmt.Sprintf("/robots/%d", r.ID), r, nil)
 	return err

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/name"
@@ -80,6 +81,9 @@ type Config struct {
 	// Password is called at the start, and again whenever the registry refuses it, so that a renewed secret
 	// is found. A refused password is not sent again for some minutes.
 	Password func() (string, error)
+	// PasswordWritten returns when the password was last stored; nil: not known. When that changes, a refused password
+	// is sent again at once, since its account may have been repaired.
+	PasswordWritten func() time.Time
 	// CAFile contains PEM certificates to trust in addition to the system's.
 	CAFile string
 	// InsecureSkipVerify accepts any certificate.
@@ -124,6 +128,8 @@ type Client struct {
 	manners manners
 	// projectLocks serialises the creation of projects.
 	projectLocks keyedLock
+	// cancelRefused: the log has said that uploads can't be cancelled.
+	cancelRefused atomic.Bool
 
 	mu sync.Mutex
 	// projects that are known to exist (Harbor).

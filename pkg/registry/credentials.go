@@ -3,6 +3,7 @@ package registry
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +16,8 @@ const (
 	// account after some failed logins, typically five within half an hour.
 	firstLoginWait = 5 * time.Minute
 	maxLoginWait   = 15 * time.Minute
+	// robotLoginWait is the same for a robot account of Harbor, which is never locked.
+	robotLoginWait = time.Minute
 	// deniedWait is the minimum time between two logins that check whether a 403 is about the password: most
 	// are about missing rights.
 	deniedWait = 5 * time.Minute
@@ -28,6 +31,10 @@ const (
 // they are refused, nothing is sent. It is safe for concurrent use.
 type credentials struct {
 	load func() (authn.AuthConfig, error)
+	// written is Config.PasswordWritten, or nil.
+	written func() time.Time
+	// robot: they are those of a robot account of Harbor.
+	robot bool
 	// secrets in the loaded credentials, and the tokens issued for them.
 	secrets secrets
 
@@ -44,6 +51,8 @@ type credentials struct {
 	refusal         *Error
 	refusals        int
 	until, nextLoad time.Time
+	// tried is what written returned before the last login.
+	tried time.Time
 	// denied is when a 403 last led to a login with config.
 	denied time.Time
 }
@@ -64,7 +73,8 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 			return *config, nil
 		}}
 	}
-	return &credentials{load: func() (authn.AuthConfig, error) {
+	robot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
+	return &credentials{written: cfg.PasswordWritten, robot: robot, load: func() (authn.AuthConfig, error) {
 		config := authn.AuthConfig{Username: cfg.Username}
 		if cfg.Password != nil {
 			password, err := cfg.Password()
@@ -153,6 +163,9 @@ func (c *credentials) state(after int) (loginState, error) {
 		if err == nil {
 			c.set(config)
 		}
+		if c.written != nil && !c.written().Equal(c.tried) {
+			c.until = now
+		}
 		if took := time.Since(now); took > slowLoad {
 			c.nextLoad = time.Now().Add(slowRest * took)
 		}
@@ -183,6 +196,9 @@ func (c *credentials) start() loginState {
 	defer c.mu.Unlock()
 	c.logins++
 	c.refusal = nil
+	if c.written != nil {
+		c.tried = c.written()
+	}
 	return loginState{generation: c.generation, logins: c.logins}
 }
 
@@ -203,6 +219,9 @@ func (c *credentials) refuse(s loginState, e *Error) *Error {
 	refusal.kind = ErrUnauthorized
 	if c.generation == s.generation {
 		wait := min(firstLoginWait<<min(c.refusals, 8), maxLoginWait)
+		if c.robot {
+			wait = robotLoginWait
+		}
 		c.refusals++
 		c.until = time.Now().Add(wait)
 		refusal.NextLogin = c.until
@@ -218,7 +237,7 @@ func (c *credentials) mayBeRefused(s loginState, e *Error) bool {
 	defer c.mu.Unlock()
 	switch {
 	case e.Status == http.StatusUnauthorized:
-		return true
+		return !e.unknownToHarbor()
 	case e.Status != http.StatusForbidden || !e.password || e.Is(ErrQuota) || e.Is(ErrReadOnly) ||
 		e.Is(ErrProxyCache) || e.Is(ErrImmutable):
 		return false

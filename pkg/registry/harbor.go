@@ -168,6 +168,12 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 // errNoProject marks a refusal because the project doesn't exist.
 var errNoProject = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
+// unknownToHarbor reports whether Harbor does not know the path of a request, such as that of the referrers API before
+// version 2.8. It answers with 401 then, before it looks at the credentials.
+func (e *Error) unknownToHarbor() bool {
+	return e.Status == http.StatusUnauthorized && !e.challenged && e.messageHas("un-recognized request")
+}
+
 // harborRefusal finds out whether a 401 of Harbor means that the project doesn't exist: Harbor reports that
 // with 401 and no challenge. If the project exists, it was created in the meantime, and the request may
 // succeed when repeated.

@@ -6,8 +6,9 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strconv"
+
+	"github.com/fanout-io/fanout/internal/harborversion"
 )
 
 // Harbor's own API lists a hundred repositories, or a hundred artifacts with their tags, at once. It reads
@@ -44,12 +45,6 @@ func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error
 	return states, nil
 }
 
-// firstToShow is the first version of Harbor that renews the update_time of a repository whenever one of its
-// tags or artifacts is created, moved or deleted. Earlier ones renew it for pulls and descriptions only.
-var firstToShow = [3]int{2, 15, 2}
-
-var harborVersion = regexp.MustCompile(`^v?(\d+)\.(\d+)\.(\d+)`)
-
 // checkShowsChanges returns ErrUnsupported for a Harbor that is too old for RepositoryStates. Harbor tells
 // its version only to accounts that it knows. So this also finds wrong credentials, for which Harbor would
 // list nothing but public repositories.
@@ -66,18 +61,10 @@ func (c *Client) checkShowsChanges(ctx context.Context) error {
 	if err := c.decode(ctx, in, resp, &info); err != nil {
 		return err
 	}
-	m := harborVersion.FindStringSubmatch(info.Version)
-	if m == nil {
+	// Earlier versions renew the update_time of a repository for pulls and descriptions only, and not when a tag or an
+	// artifact is created, moved or deleted.
+	if !harborversion.Known(info.Version) || harborversion.Before(info.Version, 2, 15, 2) {
 		return fmt.Errorf("list what changed: Harbor has version %q: %w", c.clean(info.Version), ErrUnsupported)
-	}
-	for i, least := range firstToShow {
-		n, err := strconv.Atoi(m[i+1])
-		if err != nil || n < least {
-			return fmt.Errorf("list what changed: Harbor has version %s: %w", c.clean(info.Version), ErrUnsupported)
-		}
-		if n > least {
-			break
-		}
 	}
 	return nil
 }

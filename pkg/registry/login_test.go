@@ -219,6 +219,36 @@ func TestRefusedPassword_Later(t *testing.T) {
 	})
 }
 
+// TestRefusedPassword_Repaired: Harbor never locks a robot account, so its password is soon tried again. Any password is
+// tried again at once when it was stored again.
+func TestRefusedPassword_Repaired(t *testing.T) {
+	for user, wait := range map[string]time.Duration{"robot$fanout": time.Minute, "bot-fanout": 5 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			h := harbortest.New(harbortest.Config{Username: user})
+			defer h.Close()
+			var written time.Time
+			c, err := registry.New(registry.Config{Type: registry.TypeHarbor, URL: "http://registry.example", Username: user,
+				Password: secret(h.Password()), PasswordWritten: func() time.Time { return written }, Transport: handled{h}})
+			must(t, err)
+			for _, touched := range []bool{false, true} {
+				h.SetAccount(false, time.Now())
+				wantIs(t, c.Ping(t.Context()), registry.ErrUnauthorized)
+				h.SetAccount(false, time.Time{})
+				began, want := time.Now(), wait
+				if touched {
+					written, want = began, time.Second
+				}
+				for time.Sleep(time.Second); c.Ping(t.Context()) != nil; {
+					time.Sleep(time.Second)
+				}
+				if took := time.Since(began); took != want {
+					t.Errorf("%s, stored again %v: accepted after %v, want %v", user, touched, took, want)
+				}
+			}
+		})
+	}
+}
+
 // TestYoungTokens: a token that becomes valid some seconds after its issue is used, whatever is requested in
 // between.
 func TestYoungTokens(t *testing.T) {

@@ -171,11 +171,13 @@ func (c *Client) noReferrersAPI(err error) (supported bool, _ error) {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
 	case http.StatusOK: // some registries return a web page for every path that they don't know
 	default:
-		return false, err
+		if !e.unknownToHarbor() {
+			return false, err
+		}
 	}
-	// A registry with the API may respond like this for a missing repository, with a code of its own. Harbor
-	// always has the API.
-	if !c.harbor && !digests.Long(e.Reference) && (e.Code == "" || e.Code == codeUnsupported) {
+	// A registry with the API may respond like this for a missing repository, with a code of its own. So may
+	// Harbor, which has only one way to say that it lacks the API.
+	if e.unknownToHarbor() || !c.harbor && !digests.Long(e.Reference) && (e.Code == "" || e.Code == codeUnsupported) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.noReferrers = time.Now()

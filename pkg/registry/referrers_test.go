@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 // TestListReferrers_Invalid: unusable entries are reported, and do not hide the others.
@@ -112,3 +113,22 @@ func TestListReferrers_WebPage(t *testing.T) {
 }
 
 func sorted(s []string) []string { return slices.Sorted(slices.Values(s)) }
+
+// TestReferrers_OldHarbor: before version 2.8, Harbor answers 401 for the referrers API. That is remembered, and is not
+// taken for a refused password, whichever type the registry has in the configuration.
+func TestReferrers_OldHarbor(t *testing.T) {
+	for _, kind := range []string{registry.TypeHarbor, registry.TypeOCI} {
+		h, c := harbor(t, harbortest.Config{Knobs: harbortest.Knobs{Version: "v2.7.4"}},
+			func(cfg *registry.Config) { cfg.Type = kind })
+		h.SetProject("app", harbortest.Project{})
+		for range 3 {
+			if has, err := c.HasReferrersAPI(t.Context(), "app/web", registry.DigestOf(nil)); has || err != nil {
+				t.Errorf("%s: %v, %v", kind, has, err)
+			}
+		}
+		asked := h.Requests()
+		if i := slices.IndexFunc(asked, func(r harbortest.Request) bool { return strings.Contains(r.Path, "/referrers/") }); i != len(asked)-1 {
+			t.Errorf("%s: %v", kind, asked)
+		}
+	}
+}

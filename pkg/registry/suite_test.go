@@ -121,6 +121,7 @@ func TestSuite_Harbor(t *testing.T) {
 		"Basic":       {BasicChallenge: true},
 		"NoCatalog":   {NoCatalog: true},
 		"NoReferrers": {NoReferrers: true},
+		"Version2.7":  {Version: "v2.7.4"},
 		"OldHeaders":  {NoDigestHeader: true, RelativeLocations: true, IgnoreRange: true, PageSize: 2},
 		"NoOpenRange": {NoOpenRange: true, Sessions3: true},
 		"Plain":       {Plain: true, NoReferrers: true, PageSize: 3},

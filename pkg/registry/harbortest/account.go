@@ -46,7 +46,7 @@ func (k *Knobs) knobFor(r right) (knob *bool, granted bool) {
 
 // grantable are the rights that an account can get, as far as the fake needs them.
 var grantable = []right{
-	{true, "project", "create"}, {true, "catalog", "read"},
+	{true, "project", "create"}, {true, "catalog", "read"}, {true, "robot", "list"},
 	{false, "project", "read"}, {false, "quota", "read"}, {false, "repository", "pull"}, {false, "repository", "push"},
 	{false, "repository", "delete"}, {false, "artifact", "list"}, {false, "artifact", "read"}, {false, "tag", "delete"},
 	{false, "tag", "create"}, {false, "notification-policy", "list"}, {false, "notification-policy", "create"},
@@ -83,17 +83,16 @@ type robotPermission struct {
 	Access    []map[string]string `json:"access"`
 }
 
-// serveAccount serves the robot account to the administrator.
+// serveAccount serves robot accounts to the administrator, and their list to an account with that right.
 func (h *Harbor) serveAccount(w http.ResponseWriter, r *http.Request, p string, known bool) {
-	if !h.administrates(r) {
-		forbid(w, known)
-		return
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	mayList := known && !h.knobs.before(12, 0) && slices.Contains(h.rights(), right{true, "robot", "list"})
 	switch {
-	case p == "robots" && r.Method == http.MethodGet:
+	case p == "robots" && r.Method == http.MethodGet && (mayList || h.administrates(r)):
 		writePage(w, r, h.robots(r.URL.Query().Get("q")))
+	case !h.administrates(r):
+		forbid(w, known)
 	case p == "robots" && r.Method == http.MethodPost:
 		h.createAccount(w, r)
 	case h.anotherAccount(p) != nil:
@@ -174,7 +173,7 @@ func (h *Harbor) readAccount(w http.ResponseWriter, r *http.Request) (in robotAc
 			problem = "bad request empty access"
 		}
 		for _, a := range p.Access {
-			if !slices.Contains(grantable, right{p.Kind == "system", a["resource"], a["action"]}) {
+			if !h.knobs.storesRight(right{p.Kind == "system", a["resource"], a["action"]}) {
 				problem = "bad request permission: " + a["resource"] + ":" + a["action"]
 			}
 		}
@@ -204,8 +203,11 @@ func (h *Harbor) createAccount(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Harbor) setAccount(in robotAccount) {
+	was := h.describeAccount()
 	h.account = account{disabled: in.Disable, description: in.Description, others: map[right]bool{}}
-	if in.Duration > 0 {
+	if in.Duration > 0 && in.Duration == was.Duration {
+		h.account.expires = was.Expires
+	} else if in.Duration > 0 {
 		h.account.expires = time.Now().AddDate(0, 0, int(in.Duration)).Unix()
 	}
 	for _, r := range grantable {
@@ -256,6 +258,10 @@ func (h *Harbor) permissions(w http.ResponseWriter, r *http.Request, isKnown boo
 	rights := h.rights()
 	if h.administrates(r) {
 		rights = grantable
+	} else if h.rightsLost() {
+		rights = nil
+	} else if h.knobs.before(8, 0) {
+		rights = slices.DeleteFunc(rights, func(r right) bool { return r.resource == "project" })
 	}
 	out := []map[string]string{}
 	for _, r := range rights {

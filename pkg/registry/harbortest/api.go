@@ -44,9 +44,9 @@ func (h *Harbor) api(w http.ResponseWriter, r *http.Request) {
 	case p == "repositories" && r.Method == http.MethodGet:
 		h.listRepositories(w, r, known)
 	case strings.HasPrefix(p, "projects/") && strings.HasSuffix(p, "/summary") && r.Method == http.MethodGet:
-		h.summary(w, strings.TrimSuffix(strings.TrimPrefix(p, "projects/"), "/summary"), known)
+		h.summary(w, r, strings.TrimSuffix(strings.TrimPrefix(p, "projects/"), "/summary"), known)
 	case strings.HasPrefix(p, "projects/") && strings.Count(p, "/") == 1 && r.Method == http.MethodGet:
-		h.project(w, strings.TrimPrefix(p, "projects/"), known)
+		h.project(w, r, strings.TrimPrefix(p, "projects/"), known)
 	case strings.HasPrefix(p, "projects/") && strings.HasSuffix(p, "/artifacts") && r.Method == http.MethodGet:
 		h.listArtifacts(w, r, strings.Split(p, "/"))
 	case strings.HasPrefix(p, "projects/") && strings.Contains(p, "/artifacts/") && r.Method == http.MethodGet:
@@ -59,7 +59,7 @@ func (h *Harbor) api(w http.ResponseWriter, r *http.Request) {
 }
 
 // project describes a project. A proxy cache has an upstream registry.
-func (h *Harbor) project(w http.ResponseWriter, name string, known bool) {
+func (h *Harbor) project(w http.ResponseWriter, r *http.Request, name string, known bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p := h.projects[name]
@@ -68,13 +68,15 @@ func (h *Harbor) project(w http.ResponseWriter, name string, known bool) {
 		fail(w, http.StatusUnauthorized, "UNAUTHORIZED", "unauthorized")
 	case p == nil:
 		fail(w, http.StatusNotFound, "NOT_FOUND", "project "+name+" not found")
+	case h.hidesProject(r, p):
+		forbid(w, true)
 	default:
 		writeJSON(w, jsonType, h.describeProject(name))
 	}
 }
 
 // summary returns a project. It includes the quota only if the account may read it.
-func (h *Harbor) summary(w http.ResponseWriter, project string, known bool) {
+func (h *Harbor) summary(w http.ResponseWriter, r *http.Request, project string, known bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p := h.projects[project]
@@ -84,6 +86,9 @@ func (h *Harbor) summary(w http.ResponseWriter, project string, known bool) {
 		return
 	case p == nil:
 		fail(w, http.StatusNotFound, "NOT_FOUND", "project "+project+" not found")
+		return
+	case h.hidesProject(r, p):
+		forbid(w, true)
 		return
 	}
 	out := map[string]any{"repo_count": 0}
@@ -117,7 +122,7 @@ func (h *Harbor) makeProject(w http.ResponseWriter, r *http.Request) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case h.knobs.NoProjectRight:
+	case h.knobs.NoProjectRight && !h.knobs.before(10, 0): // earlier ones act as with their default: everybody may
 		fail(w, http.StatusForbidden, "FORBIDDEN", "Only system level robot can create project")
 	case h.projects[in.Name] != nil:
 		fail(w, http.StatusConflict, "CONFLICT", fmt.Sprintf("The project named %s already exists", in.Name))

@@ -31,7 +31,10 @@ func (h *Harbor) access(r *http.Request) (g grant, known bool) {
 func (h *Harbor) may(w http.ResponseWriter, r *http.Request, repo, action string) bool {
 	g, known := h.access(r)
 	k := h.behaviour()
-	if action != "delete" || k.DeleteRight || k.Plain {
+	h.mu.Lock()
+	lost := h.rightsLost() && !h.administrates(r)
+	h.mu.Unlock()
+	if !lost && (action != "delete" || k.DeleteRight || k.Plain) {
 		if known && (g.user && g.actions == nil || strings.Contains(g.actions[grantedFor(repo, k)], action)) {
 			return true
 		}

@@ -80,7 +80,8 @@ type Knobs struct {
 	// WebhookRight allows the account to list, create and update webhooks.
 	WebhookRight bool
 	// Version that the API reports; empty: v2.15.2. With another one, it behaves as before that version: only
-	// pulls change the update_time of a repository.
+	// pulls change the update_time of a repository. Rights of robot accounts and the referrers API are those of the
+	// version that it names.
 	Version string
 	// ExternalURL is the address that the API reports; empty: that of the request.
 	ExternalURL string

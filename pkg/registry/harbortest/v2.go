@@ -37,6 +37,8 @@ func (h *Harbor) route(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, jsonType, struct{}{})
 	case p == "/v2/_catalog":
 		h.catalog(w, r)
+	case strings.HasPrefix(p, "/v2/") && strings.Contains(p, "/referrers/") && k.before(8, 0):
+		unrecognized(w, r)
 	case strings.HasPrefix(p, "/v2/"):
 		h.repository(w, r, strings.TrimPrefix(p, "/v2/"))
 	default:
@@ -388,7 +390,7 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 	}
 	k := h.knobs
 	h.mu.Unlock()
-	if p.Subject != nil && !k.NoReferrers {
+	if p.Subject != nil && !k.NoReferrers && !k.before(9, 0) {
 		w.Header().Set("OCI-Subject", p.Subject.Digest)
 	}
 	w.Header().Set("Location", "http://"+r.Host+"/v2/"+repo+"/manifests/"+digest)

@@ -34,6 +34,7 @@ export const fixes = [
   ["allow this kind of manifest in %s", "在 {0} 中允许这种清单"],
   ["do not run the garbage collector of %s while images are pushed", "推送镜像期间不要在 {0} 中回收垃圾"],
   ["set registry.username and registry.passwordFile of %s, and restart its agent", "设置 {0} 的 registry.username 和 registry.passwordFile，并重启其代理"],
+  ["%s has expired or is disabled, or %s has the wrong password; as an administrator of Harbor, run at %s: %s", "{0} 已过期或已禁用，或 {1} 中的密码有误；以 Harbor 管理员身份在 {2} 上运行：{3}"],
   ["as an administrator of Harbor, run at %s: %s", "以 Harbor 管理员身份在 {0} 上运行：{1}"],
   ["set registry.username and registry.passwordFile of %s to an account of %s, and restart its agent", "把 {0} 的 registry.username 和 registry.passwordFile 设为 {1} 的账号，并重启其代理"],
   ["write the password of %s into %s", "把 {0} 的密码写入 {1}"],

@@ -130,6 +130,11 @@ func (x *Explainer) fixOf(c Cause, err error) string {
 		return "let the user of fanoutd read {passwordFile}; under systemd it must not be in /home or /root"
 	}
 	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
+		if e := new(registry.Error); x.Config.Registry.Type == registry.TypeHarbor && errors.As(err, &e) && e.Status != 0 {
+			// Harbor gives the same answer in all these cases, and the command repairs each.
+			return "{username} has expired or is disabled, or {passwordFile} has the wrong password; " +
+				"as an administrator of Harbor, run at {site}: {setup}"
+		}
 		return "write the password of {username} into {passwordFile}"
 	}
 	return c.fix

@@ -3,7 +3,10 @@ package diagnose
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +18,8 @@ import (
 )
 
 const (
-	webhooksOfProjects = "webhooks of projects" // the name of a check
+	webhooksOfProjects = "webhooks of projects"       // the name of a check
+	rightsInHarbor     = "registry: rights in Harbor" // and of another one
 	asAdministrator    = "as an administrator of Harbor, run: "
 	// HookWait is how long Harbor may take to report a push: it looks for new ones every five seconds.
 	HookWait = 8 * time.Second
@@ -23,9 +27,8 @@ const (
 	hookRecent = time.Hour
 )
 
-// CheckHarbor checks the rights of the robot account, and at headquarters whether each project reports pushes.
+// CheckHarbor checks the rights and the expiry of the robot account, and at headquarters whether each project reports pushes.
 func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
-	const name = "registry: rights in Harbor"
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
 	client, err := d.Keeper.Harbor()
@@ -37,37 +40,76 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 		projects, err = client.Projects(ctx)
 	}
 	if err != nil {
-		return []Check{Unknown(name, "Harbor does not list its projects: "+words.Error(err))}
+		return []Check{Unknown(rightsInHarbor, "Harbor does not list its projects: "+words.Error(err))}
 	}
-	command := d.HarborSetup(false)
+	version, err := client.Version(ctx)
+	if err != nil {
+		return []Check{Unknown(rightsInHarbor, "Harbor does not tell its version: "+words.Error(err))}
+	}
+	command, rights := d.HarborSetup(false), version.AgentRights(d.Config.Webhook.URL != "")
 	var out []Check
-	if len(projects) > 0 {
-		rights := harbor.AgentRights(d.Config.Webhook.URL != "")
-		missing, err := client.Missing(ctx, projects[0], rights)
-		switch {
-		case err != nil:
-			out = append(out, Unknown(name, "Harbor does not tell them: "+words.Error(err)))
-		case len(missing) > 0:
-			var texts []string
-			for _, r := range missing {
-				texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
-			}
-			out = append(out, Warn(name, "the account lacks "+strings.Join(texts, ", "), asAdministrator+command))
-		default:
-			var hidden []string
-			for _, r := range rights {
-				if r.System {
-					hidden = append(hidden, r.String())
-				}
-			}
-			out = append(out, ok(name, fmt.Sprintf("the account has all that the agent needs in project %s; Harbor does not tell whether it also has %s",
-				projects[0].Name, strings.Join(hidden, ", "))))
-		}
+	if err := version.Check(); err != nil {
+		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
+	} else if len(projects) > 0 {
+		out = append(out, checkHarborRights(ctx, client, projects[0], rights, command))
 	}
+	out = append(out, checkExpiry(ctx, client, rights, command)...)
 	if d.Config.Headquarters() {
 		out = append(out, d.checkProjects(ctx, client, projects, command))
 	}
 	return out
+}
+
+// checkHarborRights checks whether the account has its rights in a project.
+func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Project, rights []harbor.Right, command string) Check {
+	missing, err := client.Missing(ctx, p, rights)
+	if err != nil {
+		return Unknown(rightsInHarbor, "Harbor does not tell them: "+words.Error(err))
+	}
+	var texts []string
+	for _, r := range missing {
+		texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
+	}
+	if len(texts) > 0 {
+		return Warn(rightsInHarbor, "the account lacks "+strings.Join(texts, ", "), asAdministrator+command)
+	}
+	for _, r := range rights {
+		if r.System {
+			texts = append(texts, r.String())
+		}
+	}
+	detail := "the account has all that the agent needs in project " + p.Name
+	if len(texts) > 0 {
+		detail += "; Harbor does not tell whether it also has " + strings.Join(texts, ", ")
+	}
+	return ok(rightsInHarbor, detail)
+}
+
+// checkExpiry warns before the robot account expires. rights are those that it can have in this Harbor.
+func checkExpiry(ctx context.Context, client *harbor.Client, rights []harbor.Right, command string) []Check {
+	const name = "registry: account in Harbor"
+	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
+		return []Check{ok(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
+			command+" --dry-run")}
+	}
+	robot, err := client.OwnRobot(ctx)
+	refusal := new(harbor.Error)
+	switch {
+	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
+		return []Check{Warn(name, "it lacks the right robot list, so the agent can't warn before it expires", asAdministrator+command)}
+	case err != nil:
+		return []Check{Unknown(name, "Harbor does not tell when it expires: "+words.Error(err))}
+	case robot == nil:
+		return nil
+	case robot.Expiry().IsZero():
+		return []Check{ok(name, robot.Name+" does not expire")}
+	}
+	detail := robot.Name + " expires on " + robot.Expiry().Format(time.DateOnly)
+	if robot.ExpiresSoon() {
+		return []Check{Warn(name, detail+"; then this site receives and publishes nothing",
+			"extend it in Harbor, or let it never expire: "+asAdministrator+command)}
+	}
+	return []Check{ok(name, detail)}
 }
 
 // checkProjects checks whether each project has a webhook, and whether Harbor reaches this agent.

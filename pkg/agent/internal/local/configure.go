@@ -2,6 +2,7 @@ package local
 
 import (
 	"os"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -33,6 +34,15 @@ func ConfiguredRegistry(r config.Registry) registry.Config {
 		rc.Password = func() (string, error) {
 			b, err := os.ReadFile(r.PasswordFile)
 			return textfile.Value(b), err
+		}
+	}
+	if r.PasswordFile != "" && r.Type == registry.TypeHarbor { // "fanoutctl harbor setup" touches the file
+		rc.PasswordWritten = func() time.Time {
+			info, err := os.Stat(r.PasswordFile)
+			if err != nil {
+				return time.Time{}
+			}
+			return info.ModTime()
 		}
 	}
 	return rc

@@ -1,0 +1,26 @@
+// Package harborversion compares versions as Harbor reports them, such as v2.10.0-6abb4eab.
+package harborversion
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+)
+
+var format = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
+
+// Known reports whether a version has numbers. Builds from source may have none.
+func Known(version string) bool { return format.MatchString(version) }
+
+// Before reports whether a version is known, and older than a release.
+func Before(version string, major, minor, patch int) bool {
+	m := format.FindStringSubmatch(version)
+	if m == nil {
+		return false
+	}
+	var numbers [3]int
+	for i := range numbers {
+		numbers[i], _ = strconv.Atoi(m[i+1]) // it has only a few digits
+	}
+	return slices.Compare(numbers[:], []int{major, minor, patch}) < 0
+}
