@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
@@ -21,14 +22,18 @@ import (
 // Settings of all connections between agents. A window limits the bytes sent but not yet read: 8 MiB let one
 // stream carry 100 MB/s at a round trip of 80 ms.
 const (
-	StreamWindow     = 8 << 20
-	ConnWindow       = 16 << 20
-	MaxMessage       = 8 << 20 // the largest message holds a manifest of 4 MiB
-	MaxData          = 1 << 20 // bytes of data in one FetchResponse
-	KeepaliveTime    = 10 * time.Second
-	KeepaliveTimeout = 5 * time.Second
-	socketBuffer     = 128 << 10
+	StreamWindow  = 8 << 20
+	ConnWindow    = 16 << 20
+	MaxMessage    = 8 << 20 // the largest message holds a manifest of 4 MiB
+	MaxData       = 1 << 20 // bytes of data in one FetchResponse
+	KeepaliveTime = 10 * time.Second
+	socketBuffer  = 128 << 10
 )
+
+// KeepaliveTimeout is how long earlier versions wait for the answer to a ping.
+//
+// Deprecated: it is too short for a slow link, and no connection uses it.
+const KeepaliveTimeout = 5 * time.Second
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -44,15 +49,18 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(MaxMessage),
 		grpc.MaxSendMsgSize(MaxMessage),
 		grpc.MaxConcurrentStreams(1024),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: KeepaliveTime, Timeout: KeepaliveTimeout}),
+		// A server's ping waits behind all content that it has sent, and a client that only reads sends
+		// nothing else. So it only frees the connections of clients that are long gone. Streams that must
+		// notice a dead client have heartbeats.
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 2 * DefaultSlowReader}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: KeepaliveTime / 2, PermitWithoutStream: true}),
 	}
 }
 
-// DialOptions returns the options that every connection to another agent needs, except credentials. Streams
-// to a dead peer fail within KeepaliveTime + KeepaliveTimeout; once the peer is back, the connection is
-// restored within about two seconds.
+// DialOptions returns the options that every connection to another agent needs, except credentials. They
+// suit a slow link with a long queue: streams to a dead peer fail after 45 seconds without a byte. Once the
+// peer is back, the connection is restored within about two seconds.
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithDefaultCallOptions(
@@ -65,12 +73,12 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithWriteBufferSize(socketBuffer),
 		grpc.WithReadBufferSize(socketBuffer),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: KeepaliveTime, Timeout: KeepaliveTimeout, PermitWithoutStream: true,
+			Time: KeepaliveTime, Timeout: liveness.Timeout - KeepaliveTime, PermitWithoutStream: true,
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: 200 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2,
 				MaxDelay: 2 * time.Second},
-			MinConnectTimeout: 5 * time.Second,
+			MinConnectTimeout: liveness.Timeout,
 		}),
 	}
 }
@@ -196,8 +204,8 @@ const (
 	fieldCRC    = 3
 )
 
-// decode reads a message in which each field occurs at most once and no field is unknown, as in every
-// FetchResponse so far. For any other message it returns false.
+// decode reads a message in which each of these fields occurs at most once and no other does, as in every
+// FetchResponse with data. For any other message it returns false.
 func (p *piece) decode(data mem.BufferSlice) bool {
 	c := cursor{bufs: data, left: data.Len()}
 	var seen [4]bool

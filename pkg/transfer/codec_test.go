@@ -24,7 +24,7 @@ func message(off int64, data []byte) *transferv1.FetchResponse {
 
 func TestCodec_FieldNumbers(t *testing.T) {
 	fields := (&transferv1.FetchResponse{}).ProtoReflect().Descriptor().Fields()
-	want := map[string]int{"offset": 1, "data": 2, "crc32c": 3}
+	want := map[string]int{"offset": 1, "data": 2, "crc32c": 3, "waiting": 4} // the last is left to proto
 	if fields.Len() != len(want) {
 		t.Fatalf("FetchResponse has %d fields, the codec knows %d", fields.Len(), len(want))
 	}
@@ -156,7 +156,6 @@ func FuzzReceive(f *testing.F) {
 		}
 		defer func() { _ = in.Abort(errors.New("done")) }()
 		r := transfer.NewReceiver(in, 0, int64(len(b.data)), int64(len(b.data)))
-		defer r.Close()
 		var taken []byte
 		for len(msgs) >= 4 {
 			n := min(int(binary.BigEndian.Uint32(msgs)), len(msgs)-4)
@@ -184,7 +183,7 @@ func FuzzReceive(f *testing.F) {
 			}
 			taken = append(taken, want.Data...)
 		}
-		if w := r.Written(); w > int64(len(taken)) {
+		if w := in.Status().Received; w > int64(len(taken)) {
 			t.Fatalf("%d bytes written, %d came", w, len(taken))
 		} else if w > 0 {
 			rd := in.NewReader()

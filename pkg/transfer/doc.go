@@ -20,7 +20,7 @@
 //     content, or content of a flight that is not fetching from another member, and a flight marks itself
 //     before it asks a member. So members cannot wait for each other in a circle, and a member may wait for
 //     as long as a queue, a limit or a link takes.
-//   - Ranges are requested in order, and every site cuts a blob at the same offsets, so that a site can
-//     follow its source closely. Under a download limit only as much is requested as the limit has already
-//     allowed.
+//   - Ranges are requested in order, so that a site can follow its source closely. From outside the group
+//     only as much is requested as the link carries in a few seconds, and under a download limit only as much
+//     as the limit has already allowed.
 package transfer

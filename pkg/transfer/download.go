@@ -43,7 +43,7 @@ func newSegments(missing []store.Range, size int64) *segments {
 	return s
 }
 
-// next returns the first missing range, cut to at most `most` bytes, which is a multiple of the piece size.
+// next returns the first missing range, up to the next multiple of `most`, which is a multiple of a block.
 func (s *segments) next(most int64) (store.Range, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -51,7 +51,7 @@ func (s *segments) next(most int64) (store.Range, bool) {
 		return store.Range{}, false
 	}
 	r := s.todo[0]
-	if r.Len > most {
+	if most -= r.Off % most; r.Len > most {
 		s.todo[0] = store.Range{Off: r.Off + most, Len: r.Len - most}
 		r.Len = most
 		return r, true
@@ -88,17 +88,13 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 	defer fl.f.peers.put(src.Addr)
 	d := &download{
 		fl: fl, in: fl.in, src: src, req: req, client: client, peer: peer,
-		segs: newSegments(fl.in.Missing(), fl.segment()),
-	}
-	streams := 1
-	if fl.size >= SmallBlob {
-		streams = min(fl.f.cfg.Streams, len(d.segs.todo))
+		segs: newSegments(fl.parts.missing(fl.in), fl.segment()),
 	}
 	g, ctx := errgroup.WithContext(fl.ctx)
 	d.accepted = sync.OnceFunc(func() {
 		fl.upstream.Store(src.Upstream)
 		fl.start()
-		for range streams - 1 {
+		for range fl.f.cfg.Streams - 1 {
 			g.Go(func() error { return d.stream(ctx) })
 		}
 	})
@@ -110,8 +106,13 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 
 // stream fetches one segment after another.
 func (d *download) stream(ctx context.Context) error {
+	f := d.fl.f
 	for {
-		seg, ok := d.segs.next(requestLimit(d.fl.f.cfg.Download))
+		most := requestLimit(f.cfg.Download)
+		if d.src.Upstream {
+			most = min(most, f.pacer.requestSize())
+		}
+		seg, ok := d.segs.next(most)
 		if !ok {
 			return nil
 		}
@@ -135,79 +136,119 @@ func (fl *flight) segment() int64 {
 	return n
 }
 
-// fetch requests one range. After an error the complete pieces are kept.
-func (d *download) fetch(ctx context.Context, seg store.Range) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	a := assembler{in: d.in, pos: seg.Off, end: seg.Off + seg.Len, size: d.fl.size}
-	if l := d.fl.f.cfg.Download; limited(l) {
-		if err := d.fl.f.credit.spend(ctx, l, seg.Len); err != nil {
+// request is the state of a stream while it fetches one segment.
+type request struct {
+	expected
+	paid int64 // bytes still to come that were already charged to the limit
+	turn *turn // nil within the group
+}
+
+// fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
+// complete blocks are kept.
+func (d *download) fetch(ctx context.Context, seg store.Range) (err error) {
+	fl, f := d.fl, d.fl.f
+	r := &request{expected: expected{pos: seg.Off}}
+	if l := f.cfg.Download; limited(l) {
+		if err := f.credit.spend(ctx, l, seg.Len); err != nil {
 			return err
 		}
-		a.paid = seg.Len
-		defer func() { d.fl.f.credit.left.Add(a.paid) }()
+		r.paid = seg.Len
+		defer func() { f.credit.left.Add(r.paid) }()
 	}
+	defer func() { d.lost(r.pos - fl.parts.kept(r.pos)) }()
+	for end := seg.Off + seg.Len; r.pos < end && err == nil; {
+		r.end = end
+		if d.src.Upstream {
+			if r.turn, err = f.pacer.take(ctx, end-r.pos, fl.size-fl.have.Load(), fl.size >= SmallBlob); err != nil {
+				return err
+			}
+			r.end = r.pos + r.turn.size
+		}
+		err = d.ask(ctx, r)
+		if r.turn != nil {
+			r.turn.end()
+		}
+	}
+	return err
+}
+
+// ask sends one request and takes the answers.
+func (d *download) ask(ctx context.Context, r *request) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	w := newWatch(d.peer, d.fl.f.cfg.Stall, cancel)
 	defer w.disarm()
 	w.arm()
 	stream, err := d.client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
-		Digest: d.fl.digest, Size: d.fl.size, Offset: seg.Off, Length: seg.Len, ReadThrough: d.src.ReadThrough,
-		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()),
+		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
+		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
 	})
 	if err != nil {
 		return wireError(ctx, err)
 	}
-	defer func() { d.lost(a.close()) }()
+	w.follow(stream.Context())
 	m := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer m.free()
 	for {
-		w.arm()
-		err := stream.RecvMsg(m)
-		w.disarm()
-		switch {
-		case errors.Is(err, io.EOF) && a.pos == a.end:
+		switch err := stream.RecvMsg(m); {
+		case errors.Is(err, io.EOF) && r.pos == r.end:
 			return nil
 		case errors.Is(err, io.EOF):
-			return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, a.pos, a.end)
+			return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.pos, r.end)
 		case err != nil:
 			return wireError(ctx, err)
 		}
-		if err := d.take(ctx, &a, m); err != nil {
+		if m.GetWaiting() && d.src.ReadThrough {
+			w.sourceWaits()
+			if r.turn != nil {
+				r.turn.end()
+			}
+			continue
+		}
+		w.disarm()
+		if err := d.take(ctx, r, m); err != nil {
 			return err
 		}
+		w.arm()
 	}
 }
 
 // take checks one message and writes its data.
-func (d *download) take(ctx context.Context, a *assembler, m *piece) error {
-	n := m.size()
+func (d *download) take(ctx context.Context, r *request, m *piece) error {
+	fl, n := d.fl, m.size()
 	d.received(m.GetOffset(), n)
-	if err := a.check(m, n); err != nil {
+	if err := r.check(m, n); err != nil {
 		d.lost(int64(n))
 		return err
+	}
+	if r.turn != nil {
+		r.turn.got(int64(n))
 	}
 	d.accepted()
-	paid := min(int64(n), a.paid)
-	a.paid -= paid
+	paid := min(int64(n), r.paid)
+	r.paid -= paid
 	// The limit was set after the range was requested.
-	if err := spend(ctx, d.fl.f.cfg.Download, n-int(paid)); err != nil {
+	if err := spend(ctx, fl.f.cfg.Download, n-int(paid)); err != nil {
 		d.lost(int64(n))
 		return err
 	}
-	wrote := a.written
-	err := m.each(a.add)
+	before := fl.parts.kept(r.pos)
+	err := m.each(func(p []byte) error {
+		if err := fl.parts.add(d.in, r.pos, p); err != nil {
+			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, r.pos, err)}
+		}
+		r.pos += int64(len(p))
+		return nil
+	})
 	m.free()
-	if wrote = a.written - wrote; wrote > 0 {
-		d.fl.have.Add(wrote)
-		d.fl.mu.Lock()
-		d.fl.gave[d.src] += wrote
-		d.fl.mu.Unlock()
+	if kept := fl.parts.kept(r.pos) - before; kept > 0 {
+		fl.have.Add(kept)
+		fl.mu.Lock()
+		fl.gave[d.src] += kept
+		fl.mu.Unlock()
 	}
-	if err != nil {
-		return &localError{fmt.Errorf("writing %s at byte %d: %w", d.fl.digest, a.pos, err)}
-	}
-	return nil
+	return err
 }
 
 func (d *download) received(off int64, n int) {

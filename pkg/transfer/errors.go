@@ -140,7 +140,7 @@ var errDataLoss = fmt.Errorf("%w, says the source", ErrCorrupt)
 
 // wireError distinguishes a stall from other errors and maps a status to this package's errors.
 func wireError(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) {
+	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) || errors.Is(cause, ErrLater) {
 		return cause
 	}
 	if status.Code(err) == codes.DataLoss {

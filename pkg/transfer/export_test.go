@@ -10,6 +10,8 @@ import (
 
 // Exported for tests.
 
+const Block = block
+
 var (
 	NewCodec    = newCodec
 	SegmentSize = segmentSize
@@ -43,11 +45,15 @@ func Encode(c encoding.CodecV2, off int64, crc uint32, data []byte) ([]byte, err
 }
 
 // Receiver receives one range without a network.
-type Receiver struct{ a assembler }
+type Receiver struct {
+	expected
+	in    *store.Ingest
+	parts *assembler
+}
 
 // NewReceiver expects [off, end) of the ingest's blob.
 func NewReceiver(in *store.Ingest, off, end, size int64) *Receiver {
-	return &Receiver{a: assembler{in: in, pos: off, end: end, size: size}}
+	return &Receiver{expected{off, end}, in, newAssembler(size)}
 }
 
 // Take decodes, checks and writes one message.
@@ -57,14 +63,11 @@ func (r *Receiver) Take(c encoding.CodecV2, data mem.BufferSlice) error {
 	if err := c.Unmarshal(data, p); err != nil {
 		return err
 	}
-	if err := r.a.check(p, p.size()); err != nil {
+	if err := r.check(p, p.size()); err != nil {
 		return err
 	}
-	return p.each(r.a.add)
+	return p.each(func(b []byte) error {
+		r.pos += int64(len(b))
+		return r.parts.add(r.in, r.pos-int64(len(b)), b)
+	})
 }
-
-// Written returns the number of bytes that reached the ingest.
-func (r *Receiver) Written() int64 { return r.a.written }
-
-// Close returns the buffer to the pool.
-func (r *Receiver) Close() { r.a.close() }

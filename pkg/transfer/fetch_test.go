@@ -114,9 +114,9 @@ func TestFetch_CutAtEveryBoundary(t *testing.T) {
 					f.serve("good", goodFake(b))
 					s := newSite(f, "hq/gd", "gd-a", upstream("bad", "good"))
 					s.mustFetch(t, b)
-					// Only incomplete pieces are sent again, at most one per stream.
+					// Only incomplete blocks are sent again, at most one per stream.
 					again := s.received("bad") + s.received("good") - size
-					if again < 0 || again > transfer.DefaultStreams*piece {
+					if again < 0 || again > transfer.DefaultStreams*transfer.Block {
 						t.Errorf("%d bytes were sent again", again)
 					}
 				})
@@ -231,7 +231,7 @@ func TestFetch_OneFlight(t *testing.T) {
 	b := newBlob(8, 6<<20)
 	src := goodFake(b)
 	f.serve("hq-a", src)
-	s := newSite(f, "hq/gd", "gd-a", upstream("hq-a"))
+	s := newSite(f, "hq", "hq-b", members("hq-a"))
 	var wg sync.WaitGroup
 	for range 50 {
 		wg.Go(func() {

@@ -24,12 +24,9 @@ const (
 	DefaultStreams    = 4
 	DefaultBlobs      = 4
 	DefaultSmallBlobs = 16
-	// SmallBlob is the size below which a blob uses one stream and counts towards SmallBlobs instead of
-	// Blobs.
+	// SmallBlob is the size below which a blob counts towards SmallBlobs instead of Blobs.
 	SmallBlob = 4 << 20
-	// DefaultStall is how long a source may send nothing. Keepalive finds dead peers in half that time; this
-	// ends streams of peers that are alive but get no data from their own source. It can be short, because at
-	// most a part of a piece is lost.
+	// DefaultStall is how long a source may send nothing. It can be short, because what has arrived is kept.
 	DefaultStall = 30 * time.Second
 )
 
@@ -68,8 +65,8 @@ type FetcherConfig struct {
 	Dial func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
-	// Streams is the number of streams of one large blob, Blobs the number of large blobs at a time, and
-	// SmallBlobs the number of small blobs at a time in addition.
+	// Streams is the most streams of one blob, Blobs the number of large blobs at a time, and SmallBlobs the
+	// number of small blobs at a time in addition. A slow link carries fewer streams.
 	Streams, Blobs, SmallBlobs int
 	// Stall is how long a source may send nothing before the next one is tried.
 	Stall      time.Duration
@@ -88,6 +85,7 @@ type Fetcher struct {
 	small   *semaphore.Weighted
 	bad     penalties
 	peers   peers
+	pacer   pacer
 	meter   meter
 	credit  credit
 	running chan struct{} // closed by Run
@@ -101,6 +99,8 @@ type Fetcher struct {
 	had    map[string]bool
 	passed map[string]int64 // how much of each blob came through windows, to count what came again; bounded
 	relays relays
+	// The unfinished pieces of flights that have failed, for the next attempt; bounded.
+	unfinished map[claim]*assembler
 }
 
 // maxHad bounds the number of digests in Fetcher.had and Fetcher.passed.
@@ -133,6 +133,8 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 		flights: make(map[string]*flight),
 		had:     make(map[string]bool),
 		passed:  make(map[string]int64),
+
+		unfinished: make(map[claim]*assembler),
 	}, nil
 }
 
@@ -290,7 +292,7 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
 // LinkRate returns the bytes per second at which content last arrived, or 0 if nothing has been measured yet.
-func (f *Fetcher) LinkRate() int64 { return f.meter.link() }
+func (f *Fetcher) LinkRate() int64 { return cmp.Or(f.pacer.linkRate(), f.meter.link()) }
 
 // Progress describes a flight.
 type Progress struct {
@@ -327,11 +329,16 @@ func (f *Fetcher) Active() []Progress {
 func (f *Fetcher) remember(digest string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.had) >= maxHad {
-		for d := range f.had { // any entry: only a metric uses them
-			delete(f.had, d)
-			break
-		}
-	}
+	makeRoom(f.had, maxHad)
 	f.had[digest] = true
+}
+
+// makeRoom removes any entry of a map that is full.
+func makeRoom[K comparable, V any](m map[K]V, most int) {
+	for k := range m {
+		if len(m) < most {
+			return
+		}
+		delete(m, k)
+	}
 }

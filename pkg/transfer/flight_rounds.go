@@ -218,6 +218,7 @@ func (fl *flight) handleCorruptSource(src Source, cause error) error {
 		return nil // none of the content is from this source
 	}
 	fl.f.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
+	fl.parts = newAssembler(fl.size)
 	if fl.passing {
 		return fmt.Errorf("%w: %w", ErrCorrupt, cause)
 	}

@@ -35,6 +35,7 @@ type flight struct {
 	queued     atomic.Bool
 	seen       bool // this process has committed the blob before
 	meter      meter
+	parts      *assembler  // only the flight's goroutine replaces it, while no stream runs
 	later      atomic.Bool // waits until a source has the complete blob
 	// A passing flight streams the blob through a window, starting at byte from. The bytes before passed have
 	// come through a window before.
@@ -69,6 +70,7 @@ type content interface {
 
 func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 
+// newFlight continues the unfinished pieces of an earlier flight. The caller holds Fetcher.mu.
 func newFlight(f *Fetcher, req Request) *flight {
 	fl := &flight{
 		f: f, digest: req.Digest, size: req.Size, since: time.Now(),
@@ -76,6 +78,10 @@ func newFlight(f *Fetcher, req Request) *flight {
 		reqs: []Request{req}, counts: make(map[Request]int),
 		gave: make(map[Source]int64), seen: f.had[req.Digest],
 	}
+	if fl.parts = f.unfinished[fl.claim()]; fl.parts == nil {
+		fl.parts = newAssembler(req.Size)
+	}
+	delete(f.unfinished, fl.claim())
 	fl.ctx, fl.cancel = context.WithCancelCause(f.ctx)
 	fl.failed, fl.fail = context.WithCancelCause(context.Background())
 	fl.start = sync.OnceFunc(func() { close(fl.started) })
@@ -188,6 +194,10 @@ func (fl *flight) run() {
 	defer f.mu.Unlock()
 	if err != nil {
 		fl.fail(err)
+	}
+	if err != nil && !fl.parts.empty() {
+		makeRoom(f.unfinished, f.cfg.Blobs+f.cfg.SmallBlobs)
+		f.unfinished[fl.claim()] = fl.parts
 	}
 	if fl.refs == 0 {
 		fl.unpin()

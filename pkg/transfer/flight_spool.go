@@ -110,11 +110,7 @@ func (fl *flight) open() (whole bool, err error) {
 		switch {
 		case err == nil:
 			fl.setContent(in, in.NewReader())
-			have := fl.size
-			for _, r := range in.Missing() {
-				have -= r.Len
-			}
-			fl.have.Store(have)
+			fl.countPresent()
 			return false, nil
 		case errors.Is(err, store.ErrExists):
 			if whole, err := fl.openWhole(); whole || err != nil {
@@ -133,6 +129,15 @@ func (fl *flight) open() (whole bool, err error) {
 			return false, err
 		}
 	}
+}
+
+// countPresent sets how much of the blob has arrived.
+func (fl *flight) countPresent() {
+	have := fl.size
+	for _, r := range fl.parts.missing(fl.in) {
+		have -= r.Len
+	}
+	fl.have.Store(have)
 }
 
 const (

@@ -22,8 +22,9 @@ func (s *Server) fromFlight(fl *Flight, req *transferv1.FetchRequest) (*origin, 
 	return &origin{name: "flight", read: f.read, close: f.close}, nil
 }
 
-// linger is how long a flight continues after its last follower has left.
-const linger = 10 * time.Second
+// linger is how long a flight continues after its last follower has left. On a slow link the follower's next
+// request may wait long for its turn.
+const linger = 50 * time.Second
 
 // follower reads the content of a flight while it arrives.
 type follower struct {

@@ -59,10 +59,12 @@ type fabric struct {
 	mu    sync.Mutex
 	lis   map[string]*bufconn.Listener
 	conns map[string]*grpc.ClientConn
+	links map[string]*link // by the address of the source; set before the first fetch
 }
 
 func newFabric(t testing.TB) *fabric {
-	f := &fabric{t: t, lis: map[string]*bufconn.Listener{}, conns: map[string]*grpc.ClientConn{}}
+	f := &fabric{t: t, lis: map[string]*bufconn.Listener{}, conns: map[string]*grpc.ClientConn{},
+		links: map[string]*link{}}
 	t.Cleanup(func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -100,7 +102,11 @@ func (f *fabric) dial(_ context.Context, addr string) (transferv1.TransferServic
 				if l == nil {
 					return nil, errors.New("no such host")
 				}
-				return l.DialContext(ctx)
+				conn, err := l.DialContext(ctx)
+				if slow := f.links[addr]; slow != nil && err == nil {
+					conn = slow.carry(conn)
+				}
+				return conn, err
 			}))
 		c, err := grpc.NewClient("passthrough:///"+addr, opts...)
 		if err != nil {

@@ -17,26 +17,28 @@ import (
 )
 
 func TestFetch_SmallDoNotWaitBehindLarge(t *testing.T) {
-	f := newFabric(t)
-	hq := newSite(f, "hq", "hq-a", nil)
-	small := newBlob(99, 1000)
-	hq.put(t, small)
-	hq.local.gate = newGate()
-	hq.local.gate.open(piece)
-	s := newSite(f, "hq/gd", "gd-a", upstream("hq-a"))
-	for i := range transfer.DefaultBlobs {
-		b := newBlob(uint64(20+i), 5<<20)
-		hq.local.put(b)
-		fl, err := s.fetcher.Fetch(t.Context(), b.request())
-		if err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFabric(t)
+		hq := newSite(f, "hq", "hq-a", nil)
+		small := newBlob(99, 1000)
+		hq.put(t, small)
+		hq.local.gate = newGate()
+		hq.local.gate.open(piece)
+		s := newSite(f, "hq/gd", "gd-a", upstream("hq-a"))
+		for i := range transfer.DefaultBlobs {
+			b := newBlob(uint64(20+i), 5<<20)
+			hq.local.put(b)
+			fl, err := s.fetcher.Fetch(t.Context(), b.request())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer fl.Release()
 		}
-		defer fl.Release()
-	}
-	s.mustFetch(t, small)
-	if n := len(s.fetcher.Active()); n != transfer.DefaultBlobs {
-		t.Errorf("%d flights are active", n)
-	}
+		s.mustFetch(t, small)
+		if n := len(s.fetcher.Active()); n != transfer.DefaultBlobs {
+			t.Errorf("%d flights are active", n)
+		}
+	})
 }
 
 func TestFetch_DownloadLimit(t *testing.T) {

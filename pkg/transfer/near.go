@@ -26,14 +26,14 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 		cancel()
 		return nil, wireError(ctx, err)
 	}
-	r := &remoteRange{recv: stream.RecvMsg, a: assembler{pos: req.GetOffset(), end: end, size: req.GetSize()}}
+	r := &remoteRange{recv: stream.RecvMsg, a: expected{pos: req.GetOffset(), end: end}}
 	return &origin{name: "near", read: r.read, close: cancel}, nil
 }
 
 // remoteRange reads the messages of a Fetch from another site as bytes.
 type remoteRange struct {
 	recv func(m any) error
-	a    assembler // checks the messages; nothing is written
+	a    expected
 	rest []byte
 }
 

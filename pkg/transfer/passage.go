@@ -106,7 +106,7 @@ func (fl *flight) openWindow() error {
 			fl.mu.Lock()
 			fl.in, fl.window = w, w
 			fl.mu.Unlock()
-			fl.have.Store(w.Begin())
+			fl.countPresent()
 			return nil
 		}
 		if !errors.Is(err, store.ErrSpoolFull) {

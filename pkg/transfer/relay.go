@@ -24,6 +24,9 @@ type relays struct {
 	m  map[string]*relayLease
 }
 
+// leasePause is how long a site keeps its lease between two ranges.
+const leasePause = 10 * time.Second
+
 type relayLease struct {
 	asker         string
 	users         int
@@ -37,7 +40,7 @@ func (r *relays) take(digest, asker string, passed int64) (*relayLease, error) {
 	defer r.mu.Unlock()
 	now := time.Now()
 	for d, one := range r.m {
-		if one.users == 0 && now.Sub(one.last) > linger {
+		if one.users == 0 && now.Sub(one.last) > leasePause {
 			delete(r.m, d)
 		}
 	}
@@ -126,7 +129,8 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		release()
 		return nil, wireError(ctx, err)
 	}
-	r := &Relay{remoteRange: remoteRange{a: assembler{pos: off, end: end, size: req.Size}}}
+	w.follow(stream.Context())
+	r := &Relay{remoteRange: remoteRange{a: expected{pos: off, end: end}}}
 	r.recv = func(m any) error {
 		w.arm()
 		defer w.disarm()

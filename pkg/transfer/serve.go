@@ -4,19 +4,23 @@ import (
 	"context"
 	"fmt"
 	"hash/crc32"
+	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // serve sends the requested range.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
+	stop := s.reportWaiting(ctx, req, out)
 	o, err := s.origin(ctx, req, end)
+	stop()
 	if err != nil {
 		return err
 	}
@@ -24,7 +28,9 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	for pos := req.GetOffset(); pos < end; {
 		want := min(store.PieceSize-pos%store.PieceSize, end-pos)
 		buf := buffers.Get(int(want))
+		stop := s.reportWaiting(ctx, req, out)
 		n, err := o.read(ctx, *buf, pos)
+		stop()
 		if err != nil {
 			buffers.Put(buf)
 			return fmt.Errorf("reading %s at byte %d: %w", req.GetDigest(), pos, err)
@@ -36,6 +42,30 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		pos += int64(n)
 	}
 	return nil
+}
+
+// A receiver learns soon that its request does not use the link, and then often enough to keep waiting.
+const (
+	firstWaiting = 500 * time.Millisecond
+	nextWaiting  = DefaultStall / 3
+)
+
+// reportWaiting tells the receiver from time to time that this site is still fetching the blob, until stop is
+// called. The caller sends nothing meanwhile.
+func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest, out *sender) (stop func()) {
+	if !req.GetReportWaiting() {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for d := firstWaiting; wait.For(ctx, d) == nil; d = nextWaiting {
+			if s.isArriving(req.GetCaller(), req.GetDigest()) {
+				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true}) // the next piece gets the error, too
+			}
+		}
+	})
+	return func() { cancel(); wg.Wait() }
 }
 
 // sender sends pieces within the upload limit, and detects a peer that accepts no data.
@@ -57,12 +87,15 @@ func (p *sender) send(ctx context.Context, buf *[]byte, off int64, from string) 
 		return err
 	}
 	m := &outgoing{off: off, crc: crc32.Checksum(data.ReadOnlyData(), castagnoli), data: data}
-	p.timer.Reset(p.timeout)
-	err := p.stream.SendMsg(m)
-	p.timer.Stop()
-	if err != nil {
+	if err := p.sendMsg(m); err != nil {
 		return err
 	}
 	p.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
+}
+
+func (p *sender) sendMsg(m any) error {
+	p.timer.Reset(p.timeout)
+	defer p.timer.Stop()
+	return p.stream.SendMsg(m)
 }

@@ -100,7 +100,8 @@ func startWithSize(t *testing.T, b blob, size int) (s *site, source *site, fl *t
 			}
 		})
 	f.serve("early", &fake{fetch: func(req *transferv1.FetchRequest, send sendFunc, ctx context.Context) error {
-		if err := sendRange(b.data, 0, 1<<20, piece, send); err != nil {
+		off, end := rangeOf(req)
+		if err := sendRange(b.data, off, min(end, 1<<20), piece, send); err != nil || end <= 1<<20 {
 			return err
 		}
 		<-ctx.Done()

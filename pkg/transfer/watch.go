@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/liveness"
 )
 
 // peers records when each source in use last sent something.
@@ -49,23 +51,40 @@ const singleStalls = 10
 
 // watch cancels a stream on which nothing arrives.
 //
-// On a slow link with many streams a single message may take minutes. So a silent stream counts as stalled
-// only if its source is silent on all streams of this site, or if the silence lasts ten times as long.
+// When a link becomes slow, a message that was requested before may take minutes. And a source may wait for the
+// content on a slow link of its own. So a silent stream counts as stalled only if there is no sign of either,
+// or if the silence lasts ten times as long.
 type watch struct {
 	peer   *peer
 	stall  time.Duration
 	cancel context.CancelCauseFunc
 	timer  *time.Timer
 
-	mu    sync.Mutex
-	armed bool
-	since time.Time
+	mu     sync.Mutex
+	armed  bool
+	since  time.Time
+	stream context.Context // leads to the connection
+	waits  time.Time       // when the source last said that it waits for the content
 }
 
 func newWatch(p *peer, stall time.Duration, cancel context.CancelCauseFunc) *watch {
-	w := &watch{peer: p, stall: stall, cancel: cancel}
+	w := &watch{peer: p, stall: stall, cancel: cancel, stream: context.Background()}
 	w.timer = time.AfterFunc(stall, w.check) // not armed yet, so it has no effect
 	return w
+}
+
+// follow makes the bytes on the connection of a stream count as a sign of life.
+func (w *watch) follow(stream context.Context) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stream = stream
+}
+
+// sourceWaits records that the source waits for the content itself.
+func (w *watch) sourceWaits() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.waits = time.Now()
 }
 
 // arm starts a wait.
@@ -92,10 +111,13 @@ func (w *watch) check() {
 	}
 	now := time.Now()
 	own := now.Sub(w.since)
-	all := min(own, now.Sub(time.Unix(0, w.peer.last.Load())))
-	if all >= w.stall || own >= singleStalls*w.stall {
+	all := min(own, now.Sub(time.Unix(0, w.peer.last.Load())), now.Sub(liveness.Moved(w.stream)), now.Sub(w.waits))
+	switch {
+	case all < w.stall && own < singleStalls*w.stall:
+		w.timer.Reset(max(w.stall-all, time.Millisecond))
+	case now.Sub(w.waits) < w.stall: // the flight frees its slot, and chooses its sources again
+		w.cancel(fmt.Errorf("%w: the source is still fetching it", ErrLater))
+	default:
 		w.cancel(fmt.Errorf("%w: nothing for %s", ErrStalled, own.Round(time.Second)))
-		return
 	}
-	w.timer.Reset(max(w.stall-all, time.Millisecond))
 }

@@ -173,7 +173,9 @@ type FetchRequest struct {
 	ReadThrough bool `protobuf:"varint,7,opt,name=read_through,json=readThrough,proto3" json:"read_through,omitempty"`
 	// suspect means that content from this site did not match the digest earlier. The server verifies its copy
 	// before it sends it again.
-	Suspect       bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	Suspect bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// report_waiting allows responses that have only the field waiting.
+	ReportWaiting bool `protobuf:"varint,9,opt,name=report_waiting,json=reportWaiting,proto3" json:"report_waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -264,6 +266,13 @@ func (x *FetchRequest) GetSuspect() bool {
 	return false
 }
 
+func (x *FetchRequest) GetReportWaiting() bool {
+	if x != nil {
+		return x.ReportWaiting
+	}
+	return false
+}
+
 // FetchResponse contains the next bytes of the blob.
 type FetchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -273,7 +282,9 @@ type FetchResponse struct {
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	// crc32c is the CRC-32C (Castagnoli) of data. It detects corruption in transit before the whole blob is
 	// hashed.
-	Crc32C        uint32 `protobuf:"varint,3,opt,name=crc32c,proto3" json:"crc32c,omitempty"`
+	Crc32C uint32 `protobuf:"varint,3,opt,name=crc32c,proto3" json:"crc32c,omitempty"`
+	// waiting means that the server is still fetching the next bytes itself. It repeats this every ten seconds.
+	Waiting       bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,6 +338,13 @@ func (x *FetchResponse) GetCrc32C() uint32 {
 		return x.Crc32C
 	}
 	return 0
+}
+
+func (x *FetchResponse) GetWaiting() bool {
+	if x != nil {
+		return x.Waiting
+	}
+	return false
 }
 
 // FindMissingRequest asks which blobs are missing.
@@ -831,7 +849,7 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x04root\x18\x04 \x01(\tR\x04root\"2\n" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"\x92\x02\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\"\xb9\x02\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -840,11 +858,13 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x06offset\x18\x05 \x01(\x03R\x06offset\x12\x16\n" +
 	"\x06length\x18\x06 \x01(\x03R\x06length\x12!\n" +
 	"\fread_through\x18\a \x01(\bR\vreadThrough\x12\x18\n" +
-	"\asuspect\x18\b \x01(\bR\asuspect\"S\n" +
+	"\asuspect\x18\b \x01(\bR\asuspect\x12%\n" +
+	"\x0ereport_waiting\x18\t \x01(\bR\rreportWaiting\"m\n" +
 	"\rFetchResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
-	"\x06crc32c\x18\x03 \x01(\rR\x06crc32c\"\xba\x01\n" +
+	"\x06crc32c\x18\x03 \x01(\rR\x06crc32c\x12\x18\n" +
+	"\awaiting\x18\x04 \x01(\bR\awaiting\"\xba\x01\n" +
 	"\x12FindMissingRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x18\n" +
