@@ -9,7 +9,7 @@ import (
 
 // TestRootThatHangs: headquarters' root is stopped, but not killed, so it breaks no connection and still
 // accepts new ones. The others elect a new root, and the province, which notices the failure only by
-// keepalive, continues there.
+// silence, continues there.
 func TestRootThatHangs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")

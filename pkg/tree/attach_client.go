@@ -44,6 +44,7 @@ func (a *attachClient) run() {
 	replaced := backoff{limit: cfg.Timeouts.Backoff}
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
+	a.patience = cfg.Timeouts.Call
 	for first := 0; ctx.Err() == nil; {
 		tr := a.attachToAny(ctx, cfg.Parents, first, false)
 		if first = tr.next; tr.attached {
@@ -58,6 +59,11 @@ func (a *attachClient) run() {
 		err := tr.err
 		if ctx.Err() != nil {
 			return
+		}
+		if tr.attached {
+			a.patience = cfg.Timeouts.Call
+		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
+			a.patience = max(min(2*a.patience, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
 		pauses := &away
 		switch {
@@ -169,7 +175,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer h.cancel(nil)
-	answer := time.AfterFunc(n.cfg.Timeouts.Call, func() { h.cancel(fmt.Errorf("%w: no answer", errSilent)) })
+	answer := time.AfterFunc(a.patience, func() { h.cancel(fmt.Errorf("%w: no answer", errSilent)) })
 	defer answer.Stop()
 	why := func(err error) error {
 		if cause := context.Cause(h.ctx); cause != nil {
@@ -205,6 +211,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		return false, "", err
 	}
 	answer.Stop()
+	h.call = stream.Context()
 	h.touch()
 	routes := &parentRoutes{a: a, group: welcome.GetGroup(), gate: Peer{Site: gateOf(welcome), Addr: addr},
 		configured: n.cfg.Parents}
@@ -228,6 +235,8 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	})
 	if fallback {
 		wg.Go(func() { a.watchForParent(h) })
+	} else {
+		wg.Go(func() { a.watchForNextRoot(h, addr, welcome.GetSite()) })
 	}
 	return true, "", why(a.receive(h, stream, welcome, routes, hello.GetDemand()))
 }
@@ -375,13 +384,36 @@ func (a *attachClient) watchAccepted(h *liveStream, told string) {
 
 // watchForParent ends a stream to a fallback parent when a parent has a root again.
 func (a *attachClient) watchForParent(h *liveStream) {
-	n := a.l.n
-	for pause(h.ctx, n.cfg.Timeouts.Probe) {
-		for _, addr := range n.cfg.Parents {
-			if id := a.identify(h.ctx, addr); id.GetRoot() != "" && grouppath.Below(n.cfg.Group, id.GetGroup()) {
-				h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
+	cfg := &a.l.n.cfg
+	for pause(h.ctx, cfg.Timeouts.Probe) {
+		if slices.ContainsFunc(cfg.Parents, func(addr string) bool { return a.rootAt(h.ctx, addr) != "" }) {
+			h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
+			return
+		}
+	}
+}
+
+// watchForNextRoot ends a silent stream when another parent names a new root. Silence alone may be a slow
+// link, so it ends a stream much later.
+func (a *attachClient) watchForNextRoot(h *liveStream, addr, root string) {
+	cfg := &a.l.n.cfg
+	for pause(h.ctx, cfg.Timeouts.Stream) {
+		for _, other := range cfg.Parents {
+			if other == addr || h.quiet() < cfg.Timeouts.silence() {
+				continue
+			}
+			if next := a.rootAt(h.ctx, other); next != "" && next != root {
+				h.cancel(fmt.Errorf("%s is silent, and %s is the root now", root, message.Shorten(next)))
 				return
 			}
 		}
 	}
+}
+
+// rootAt asks a parent for the root of its group. It returns "" if there is none, or no answer.
+func (a *attachClient) rootAt(ctx context.Context, addr string) string {
+	if id := a.identify(ctx, addr); grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) {
+		return id.GetRoot()
+	}
+	return ""
 }

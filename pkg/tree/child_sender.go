@@ -25,6 +25,14 @@ const (
 	maxRemembered      = 8192      // digests of sent manifests that a stream remembers
 )
 
+// A message that is cut by a broken link is lost as a whole. So a series of messages begins with a part of the
+// bounds above, which a link of 64 kbit/s carries in ten seconds, and grows while the link keeps up.
+const (
+	firstShare = 16
+	quickSend  = time.Second
+	slowSend   = 4 * time.Second
+)
+
 // childSender sends a child the records that it lacks. It reads snapshots and only ever waits for its own
 // stream, so a slow child delays no other.
 type childSender struct {
@@ -50,6 +58,7 @@ type childSender struct {
 	grants      *catalogv1.Access // with which the demand was cut
 	trust       *treev1.Trust     // as last sent
 	sent        map[string]bool
+	share       int // the next message has this fraction of the bounds
 }
 
 func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello) *childSender {
@@ -82,6 +91,7 @@ func (s *childSender) run(ctx context.Context) error {
 		return err
 	}
 	for whole := true; ; {
+		s.share = firstShare
 		for more := true; more; {
 			if err := ctx.Err(); err != nil {
 				return context.Cause(ctx)
@@ -170,7 +180,7 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}
-	records, reached := nextRecords(v, s.at.GetRevision())
+	records, reached := nextRecords(v, s.at.GetRevision(), messageBudget(s.share))
 	if len(records) == 0 && (!whole || proto.Equal(reached, s.at)) {
 		return false, nil
 	}
@@ -192,13 +202,23 @@ func (s *childSender) send(r *treev1.Records) error {
 		}
 	}
 	s.l.n.metrics.sent.Add(float64(len(r.Records)))
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: r}})
+	began := time.Now()
+	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: r}})
+	switch took := time.Since(began); { // Send waits until earlier messages have left
+	case took < quickSend:
+		s.share = max(s.share/2, 1)
+	case took > slowSend:
+		s.share = min(s.share*2, firstShare)
+	}
+	return err
 }
 
 // nextRecords returns the records of a view after a revision that fit into one message, and the position
 // after them.
-func nextRecords(v catalog.View, after uint64) (records []*catalogv1.Record, reached *catalogv1.Position) {
-	reached, more := v.Position(), messageBudget()
+func nextRecords(v catalog.View, after uint64, more func(*catalogv1.Record) bool) (
+	records []*catalogv1.Record, reached *catalogv1.Position,
+) {
+	reached = v.Position()
 	for rec := range v.Since(after) {
 		if !more(rec) {
 			end := records[len(records)-1]
@@ -231,7 +251,7 @@ func (s *childSender) manifests(records []*catalogv1.Record) []*transferv1.Manif
 			if s.sent[m.GetDigest()] || under+size > maxRecordManifests {
 				continue
 			}
-			if total+size > maxSendManifests {
+			if total+size > maxSendManifests/s.share {
 				return out
 			}
 			under, total = under+size, total+size
@@ -290,7 +310,7 @@ func (s *childSender) resync(v catalog.View) error {
 		s.current = v.Resync(randomID(), s.at)
 		s.l.n.metrics.resyncs.Inc()
 	}
-	part := s.current.Next(v, messageBudget())
+	part := s.current.Next(v, messageBudget(s.share))
 	r := &treev1.Records{
 		Records: part.Records, Position: part.Position,
 		Resync: s.current.ID, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
@@ -313,12 +333,12 @@ func (s *childSender) resync(v catalog.View) error {
 }
 
 // messageBudget returns a function that reports for one record after another whether it fits into the same
-// message.
-func messageBudget() func(*catalogv1.Record) bool {
+// message, which has a fraction of the most bytes.
+func messageBudget(share int) func(*catalogv1.Record) bool {
 	n, size := 0, 0
 	return func(rec *catalogv1.Record) bool {
 		more := proto.Size(rec)
-		if n == maxSendRecords || size > 0 && size+more > maxSendRecordBytes {
+		if n == maxSendRecords || size > 0 && size+more > maxSendRecordBytes/share {
 			return false
 		}
 		n, size = n+1, size+more

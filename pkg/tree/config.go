@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -120,11 +121,12 @@ type Timeouts struct {
 	// Stream is the interval of heartbeats on an idle stream: 1s. A member closes the stream to its root
 	// after five intervals without a message.
 	Stream time.Duration
-	// Silence is how long a stream to the parent or a child may be silent: 60s. It is long because a message
-	// takes time on a slow link that also carries blobs. The connection's own keepalive detects a broken
-	// connection earlier.
+	// Silence is how long a stream to the parent or a child may be silent: 45s. It is long because a slow
+	// link may queue ten seconds of data, and lose some. A child leaves a silent root earlier if the parent
+	// group has elected another.
 	Silence time.Duration
-	// Call bounds short calls and the first response on a stream: 10s.
+	// Call bounds short calls and the first response on a stream: 10s. If no parent answers in that time, it
+	// doubles for parents, up to Silence.
 	Call time.Duration
 	// Backoff is the longest pause between attempts to attach to a parent that refuses or sends invalid
 	// messages: 15s. The first pause is a fiftieth of it.
@@ -165,7 +167,7 @@ func (t Timeouts) withDefaults() Timeouts {
 		def   time.Duration
 	}{
 		{&t.Heartbeat, time.Second}, {&t.Election, time.Second}, {&t.Lease, time.Second},
-		{&t.Stream, time.Second}, {&t.Silence, time.Minute}, {&t.Call, 10 * time.Second},
+		{&t.Stream, time.Second}, {&t.Silence, liveness.Timeout}, {&t.Call, 10 * time.Second},
 		{&t.Backoff, 15 * time.Second}, {&t.Away, time.Second}, {&t.Fallback, 30 * time.Second},
 		{&t.Probe, 15 * time.Second}, {&t.Settle, 200 * time.Millisecond},
 		{&t.Demand, time.Second}, {&t.Grace, 20 * time.Second}, {&t.Tombstone, TombstoneAge},

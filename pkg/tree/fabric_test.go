@@ -162,7 +162,9 @@ func (s *site) start() {
 			&slog.HandlerOptions{Level: slog.LevelDebug})).With("me", cfg.Site)
 	}
 	s.conns = map[string]*grpc.ClientConn{}
-	cfg.Dial = s.dial
+	if cfg.Dial == nil {
+		cfg.Dial = s.dial
+	}
 	cfg.FabricAdvertise = cmp.Or(s.tells, cfg.FabricAdvertise)
 	node, err := tree.New(cfg)
 	if err != nil {

@@ -12,6 +12,17 @@ import (
 // nothing. A child that has lost it must try another parent first.
 func TestAttach_TriesHangingRootLast(t *testing.T) {
 	t.Parallel()
+	leaveHangingRoot(t, true)
+}
+
+// TestAttach_LeavesHangingRootEarly: a child does not wait for its connection to fail if the other parents have
+// elected a root.
+func TestAttach_LeavesHangingRootEarly(t *testing.T) {
+	t.Parallel()
+	leaveHangingRoot(t, false)
+}
+
+func leaveHangingRoot(t *testing.T, drop bool) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -20,7 +31,7 @@ func TestAttach_TriesHangingRootLast(t *testing.T) {
 	gd := f.group("hq/gd", []string{"gd-a"}, append([]string{r.cfg.Site}, others...)...)
 	mute := newMute(t, r.cfg.FabricAdvertise)
 	gd[0].detour = map[string]string{r.cfg.FabricAdvertise: mute.addr}
-	gd[0].cfg.Timeouts.Silence = timeout // its stream ends when mute.drop is called, and not before
+	gd[0].cfg.Timeouts.Silence = 2 * timeout // silence alone does not end its stream
 	f.start("gd-a")
 	until(t, "it is attached to that root", func() bool {
 		if now := root(t, hq); now != r {
@@ -34,7 +45,9 @@ func TestAttach_TriesHangingRootLast(t *testing.T) {
 	until(t, "another root is elected", func() bool {
 		return slices.ContainsFunc(hq, func(s *site) bool { return s.node != nil && s.node.IsRoot() })
 	})
-	mute.drop()
+	if drop {
+		mute.drop()
+	}
 	root(t, hq).publish("app", "v1", "1")
 	until(t, "it follows the next root", func() bool { return gd[0].shows("app", "v1", "1") })
 	if n := mute.hung.Load(); n != 0 {

@@ -23,8 +23,10 @@ import (
 // attachClient keeps the group's stream to its parent's root. Its only lasting state is the catalog: it may
 // be cut off at any moment, and the next stream continues at the position that the group has committed.
 type attachClient struct {
-	l    *leadership
-	head atomic.Uint64
+	// patience is how long a parent may take to answer. Only run uses it.
+	patience time.Duration
+	l        *leadership
+	head     atomic.Uint64
 	// acked triggers an acknowledgement to the parent.
 	acked notify.Notifier
 

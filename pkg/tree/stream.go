@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/identity"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -56,10 +57,12 @@ type liveStream struct {
 	lastReceived atomic.Int64
 	// busy is set while a message is processed. No other is read meanwhile, so silence means nothing.
 	busy atomic.Bool
+	// call is the context of the gRPC call, which leads to its connection.
+	call context.Context
 }
 
 func newLiveStream(ctx context.Context) *liveStream {
-	h := &liveStream{}
+	h := &liveStream{call: ctx}
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	h.touch()
 	return h
@@ -68,19 +71,25 @@ func newLiveStream(ctx context.Context) *liveStream {
 // touch notes that a message arrived.
 func (h *liveStream) touch() { h.lastReceived.Store(time.Now().UnixNano()) }
 
-// watch ends the stream when no message arrives for too long. It returns when the stream's context ends.
+// quiet returns for how long nothing has arrived. On a slow link one message may take minutes, so its bytes
+// count, too.
+func (h *liveStream) quiet() time.Duration {
+	if h.busy.Load() {
+		h.touch()
+	}
+	return min(time.Since(time.Unix(0, h.lastReceived.Load())), time.Since(liveness.Moved(h.call)))
+}
+
+// watch ends the stream when nothing arrives for too long. It returns when the stream's context ends.
 func (h *liveStream) watch(silence time.Duration) {
-	tick := time.NewTicker(silence / 5)
+	tick := time.NewTicker(silence / 15)
 	defer tick.Stop()
 	for {
 		select {
 		case <-h.ctx.Done():
 			return
 		case <-tick.C:
-			if h.busy.Load() {
-				h.touch()
-			}
-			if quiet := time.Since(time.Unix(0, h.lastReceived.Load())); quiet > silence {
+			if quiet := h.quiet(); quiet > silence {
 				h.cancel(fmt.Errorf("%w: %s", errSilent, quiet.Round(time.Millisecond)))
 				return
 			}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -133,7 +134,7 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 		if used.Swap(true) {
 			return nil, errors.New("the tunnel has ended")
 		}
-		return near, nil
+		return liveness.Conn(near), nil
 	}
 	opts := slices.Concat(l.n.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
 		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
