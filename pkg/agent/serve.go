@@ -28,6 +28,7 @@ import (
 	"github.com/fanout-io/fanout/internal/alpn"
 	"github.com/fanout-io/fanout/internal/drain"
 	"github.com/fanout-io/fanout/internal/halfopen"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
@@ -42,8 +43,7 @@ import (
 const (
 	// stopTimeout is how long clients may take to finish when the agent stops.
 	stopTimeout = 3 * time.Second
-	// handshakeTimeout is the default for how long a client may take to identify itself. Agents give up after five
-	// seconds.
+	// handshakeTimeout is the default for how long a client that is no agent may take to identify itself.
 	handshakeTimeout = 10 * time.Second
 	// maxHandshakes is the maximum number of clients that have not identified themselves.
 	maxHandshakes = 256
@@ -127,7 +127,7 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 		fabric = append(fabric, grpc.Creds(halfopen.Credentials(
 			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), others...), nil), maxHandshakes)))
 	}
-	a.serveGRPC(ctx, g, l.fabric, fabric, guard.Fabric)
+	a.serveGRPC(ctx, g, liveness.Listener(l.fabric), fabric, guard.Fabric)
 	a.serveGRPC(ctx, g, local.SocketUsers{Listener: l.socket}, transfer.ServerOptions(), guard.Socket)
 
 	mux := http.NewServeMux()
@@ -173,10 +173,11 @@ func (a *Agent) serveGRPC(
 	ctx context.Context, g *errgroup.Group, l net.Listener, opts []grpc.ServerOption, way guard.Way,
 ) {
 	fabric := way == guard.Fabric
-	if fabric {
-		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)))
-	}
 	opts = append(append(opts, a.guard(way).Options()...), grpc.ConnectionTimeout(a.handshakeTimeout()))
+	if fabric {
+		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)),
+			grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout))) // a link may have a long queue
+	}
 	server := grpc.NewServer(opts...)
 	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin})
 	status := health.NewServer()

@@ -15,8 +15,11 @@ import (
 )
 
 const (
-	// directTimeout bounds the direct connection if there is a proxy. gRPC allows five seconds for both attempts.
+	// directTimeout bounds the direct connection if there is a proxy.
 	directTimeout = 2 * time.Second
+	// connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts
+	// short.
+	connectTimeout = 15 * time.Second
 	// proxyPreferred is for how long the proxy is tried first after a direct connection failed.
 	proxyPreferred = 5 * time.Minute
 )
@@ -39,7 +42,7 @@ type route struct {
 }
 
 func newDialer() *dialer {
-	direct := &net.Dialer{KeepAlive: -1} // gRPC notices dead peers itself
+	direct := &net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // gRPC notices dead peers itself
 	return &dialer{proxy: http.ProxyFromEnvironment, dial: direct.DialContext, routes: map[string]route{}}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -76,6 +77,15 @@ func (p *Peers) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return p.Dialer.connect(ctx, addr)
 }
 
+// dialWatched opens a connection whose streams can tell a slow link from a dead one.
+func (p *Peers) dialWatched(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := p.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	return liveness.Conn(conn), nil
+}
+
 // Tunnel returns the connection to an address for tunnels.
 func (p *Peers) Tunnel(_ context.Context, addr string) (grpc.ClientConnInterface, error) {
 	return p.in(laneTunnel, addr)
@@ -104,7 +114,7 @@ func (p *Peers) in(lane lane, addr string) (grpc.ClientConnInterface, error) {
 		creds = insecure.NewCredentials()
 	}
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
-	opts = append(opts, callerr.Options(p.Dialer.connect, creds)...)
+	opts = append(opts, callerr.Options(p.dialWatched, creds)...)
 	if p.Counted != nil {
 		opts = append(opts, grpc.WithStatsHandler(p.Counted(addr)))
 	}

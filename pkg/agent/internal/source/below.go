@@ -6,13 +6,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -25,7 +25,7 @@ const (
 	// BelowScheme is the prefix of the address of a child group that is reached through its tunnel.
 	BelowScheme = "below:"
 	// findTimeout bounds the search for a site that has a blob.
-	findTimeout = 10 * time.Second
+	findTimeout = liveness.Timeout / 2
 	// maxAsked is how many children are asked at the same time.
 	maxAsked = 8
 )

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -18,7 +18,7 @@ import (
 // without the others. If a source can't be asked, it may have the layer, so the delivery is tried again.
 //
 // foreignTimeout bounds the search for a foreign layer.
-const foreignTimeout = 20 * time.Second
+const foreignTimeout = liveness.Timeout
 
 // FindForeign reports whether a source has a foreign layer that this site lacks. After an error that is
 // unknown; a *transfer.OlderVersionError says that a source must be upgraded first.

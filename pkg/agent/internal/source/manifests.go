@@ -13,6 +13,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -159,9 +160,13 @@ func (f *Finder) AskManifest(
 	if err != nil {
 		return store.Manifest{}, s.Blame(transfer.FromStatus(err))
 	}
+	silent := liveness.CancelIfSilent(stream.Context(), manifestSilence, cancel)
 	resp, err := stream.Recv()
 	if errors.Is(err, io.EOF) {
 		return store.Manifest{}, transfer.ErrNotFound
+	}
+	if err != nil && silent() {
+		return store.Manifest{}, fmt.Errorf("%w: no answer for manifest %s", transfer.ErrStalled, digest)
 	}
 	if err != nil {
 		return store.Manifest{}, s.Blame(transfer.FromStatus(err))
@@ -216,8 +221,12 @@ func (m Manifests) Put(list []*transferv1.Manifest) error {
 	return m.Finder.Store.PutManifests(ms...)
 }
 
-// manifestTimeout bounds one request for a manifest.
-const manifestTimeout = 30 * time.Second
+// A request for a manifest ends when its connection is silent, and at the latest when a link of 64 kbit/s would
+// have carried the largest manifest.
+const (
+	manifestSilence = 30 * time.Second
+	manifestTimeout = 10 * time.Minute
+)
 
 // nearbyManifest requests a manifest from the other members, and then from groups below.
 func (f *Finder) nearbyManifest(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -26,7 +26,7 @@ import (
 // the project in its own Harbor, which was created in the same way.
 
 // projectTimeout bounds the question on the whole route.
-const projectTimeout = 10 * time.Second
+const projectTimeout = liveness.Timeout
 
 // NewProject returns how to set up the project of a repository that this site's Harbor lacks. It is the NewProject of
 // registry.Config.

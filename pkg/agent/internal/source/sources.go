@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
@@ -14,6 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
+
+// memberTimeout bounds the question whether other members have a blob. A connection notices a dead one much later.
+const memberTimeout = 15 * time.Second
 
 // Sources returns the sources of a blob, best first. Only the carrier fetches from outside of the group, so a
 // blob crosses the link once.
@@ -50,6 +54,8 @@ func (f *Finder) Sources(ctx context.Context, req transfer.Request) ([]transfer.
 			upstream = append(upstream, s)
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
 	whole := f.withWholeBlob(ctx, req, members)
 	if len(whole)+len(upstream) == 0 {
 		return nil, fmt.Errorf("group %s: %w", f.Config.Group, causes.ErrNoParent)
