@@ -44,7 +44,7 @@ type host struct {
 }
 
 // namespace starts a process that keeps new namespaces until the test ends. The script runs in them.
-func namespace(t *testing.T, flags uintptr, script string) (pid int, err error) {
+func namespace(t testing.TB, flags uintptr, script string) (pid int, err error) {
 	t.Helper()
 	cmd := exec.Command("sh", "-ec", script+"\necho ready; exec cat")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | flags, Unshareflags: syscall.CLONE_NEWNS}
