@@ -544,8 +544,8 @@ func (u *upload) cancel(ctx context.Context) {
 	u.location = ""
 	resp, err := u.c.do(ctx, in)
 	if (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) && !u.c.cancelRefused.Swap(true) {
-		u.c.log.Warn("the registry refuses to cancel uploads, so their files stay; give the account the right to "+
-			"delete in repositories", "error", err)
+		u.c.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
+			"error", err)
 	}
 	if err != nil {
 		u.c.log.Debug("upload session not canceled", "digest", u.digest, "error", err)
