@@ -8,59 +8,22 @@ import (
 
 	"github.com/bmatcuk/doublestar/v4"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Bounds of scopes, which come from children.
 const (
-	maxPattern       = 512
 	maxPatterns      = 4096
-	maxAlternatives  = 256
 	maxSubscriptions = 4096
 	everything       = "**"
 )
 
-// ValidatePattern checks a doublestar pattern for repositories. Braces are bounded, since the time to match
-// them grows exponentially with their number.
-func ValidatePattern(pattern string) error {
-	if err := validatePattern(pattern); err != nil {
-		return err
-	}
-	return nil
-}
-
-func validatePattern(pattern string) *Refusal {
-	switch {
-	case pattern == "":
-		return refuse(ErrInvalid, "an empty pattern: write ** for everything")
-	case len(pattern) > maxPattern:
-		return refuse(ErrInvalid, "pattern %s has %d bytes, at most %d", quote(pattern), len(pattern),
-			maxPattern)
-	case !doublestar.ValidatePattern(pattern):
-		return refuse(ErrInvalid, "pattern %s is malformed", quote(pattern))
-	}
-	depth, here, all := 0, 1, 1
-	for i := 0; i < len(pattern); i++ {
-		switch pattern[i] {
-		case '\\':
-			i++
-		case '{':
-			if depth++; depth > 1 {
-				return refuse(ErrInvalid, "pattern %s: braces within braces: write the patterns one by one",
-					quote(pattern))
-			}
-			here = 1
-		case ',':
-			here++
-		case '}':
-			if depth == 1 {
-				depth, all = 0, all*here
-			}
-			if all > maxAlternatives {
-				return refuse(ErrInvalid, "pattern %s has more than %d alternatives: write several patterns",
-					quote(pattern), maxAlternatives)
-			}
-		}
+// ValidatePattern checks the syntax and the size of a doublestar pattern. It also accepts patterns that no
+// repository can match, since earlier releases stored them.
+func ValidatePattern(p string) error {
+	if err := pattern.Syntax(p); err != nil {
+		return refuse(ErrInvalid, "%v", err)
 	}
 	return nil
 }
@@ -70,8 +33,8 @@ func validatePatterns(where string, lists ...[]string) *Refusal {
 	for _, list := range lists {
 		n += len(list)
 		for _, p := range list {
-			if err := validatePattern(p); err != nil {
-				return refuse(ErrInvalid, "%s: %s", where, err.Message)
+			if err := pattern.Syntax(p); err != nil {
+				return refuse(ErrInvalid, "%s: %v", where, err)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/bmatcuk/doublestar/v4"
 
+	glob "github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/internal/rename"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -23,6 +24,10 @@ const everything = "**"
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.in {
 		for _, selected := range l.filter() {
+			if err := glob.Repositories.Check(selected); err != nil {
+				p.note("a filter of %s is left out, because %v", l.policy.Name, err)
+				continue
+			}
 			for _, text := range l.from.origins(selected) {
 				if !slices.Contains(l.selects, text) {
 					l.selects = append(l.selects, text)
@@ -158,6 +163,9 @@ func (p *place) addNames(l *link) {
 	namespace, count := l.policy.Namespace, l.policy.Replaces()
 	exact := true
 	for _, text := range l.filter() {
+		if glob.Repositories.Check(text) != nil {
+			continue
+		}
 		as, ok := replacePattern(text, namespace, count)
 		exact = exact && ok && (namespace == "" || count >= 0 || !strings.HasSuffix(text, everything))
 		if match := rename1(swapped(l.from.names), text); ok && match != as && !slices.Contains(p.names, rename.Rule{Match: match, As: as}) {

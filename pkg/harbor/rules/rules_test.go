@@ -333,3 +333,26 @@ func TestConvert_LowerTiers(t *testing.T) {
 		}
 	}
 }
+
+// TestConvert_FilterThatMatchesNothing checks that such a filter is named, and that a site can still join.
+func TestConvert_FilterThatMatchesNothing(t *testing.T) {
+	t.Parallel()
+	harbors := read(t, "star")
+	for _, h := range harbors {
+		for i := range h.Policies {
+			h.Policies[i].Filters = []harbor.Filter{{Type: harbor.FilterName, Value: "{app,Prod}/**"}}
+		}
+	}
+	files, err := rules.Convert(harbors)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all strings.Builder
+	for _, f := range files {
+		usable(t, f)
+		all.Write(f.Text)
+	}
+	if got := all.String(); !strings.Contains(got, `"Prod/**":`) || !strings.Contains(got, `- "app/**"`) {
+		t.Errorf("the files are\n%s", got)
+	}
+}

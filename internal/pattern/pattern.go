@@ -1,0 +1,240 @@
+// Package pattern checks the patterns with which people select repositories and groups. It finds patterns that
+// no name can match, guesses what their author meant, and compares patterns with each other. It is pure.
+//
+// The syntax is that of doublestar: * is any text without a slash, ** is any number of parts, ? is one
+// character, [a-c] is one of some characters, and {a,b} is one of some texts.
+package pattern
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/bmatcuk/doublestar/v4"
+)
+
+// Everything matches all names.
+const Everything = "**"
+
+const (
+	maxBytes        = 512
+	maxAlternatives = 256
+)
+
+// Kind is a kind of names.
+type Kind struct {
+	group bool
+	top   string // the path of headquarters; empty: it is not known
+}
+
+// Repositories are the names of the OCI distribution specification.
+var Repositories = Kind{}
+
+// Groups returns the kind of the paths of groups. headquarters is empty if its path is not known.
+func Groups(headquarters string) Kind { return Kind{group: true, top: headquarters} }
+
+// Syntax returns an error if a pattern is malformed or too large. Braces are bounded, since the time to match
+// them grows exponentially with their number. The catalog's state machine uses these rules, so they can't change.
+func Syntax(pattern string) error {
+	switch {
+	case pattern == "":
+		return errors.New("an empty pattern: write ** for everything")
+	case len(pattern) > maxBytes:
+		return fmt.Errorf("pattern %s has %d bytes, at most %d", quote(pattern), len(pattern), maxBytes)
+	case !doublestar.ValidatePattern(pattern):
+		return fmt.Errorf("pattern %s is malformed", quote(pattern))
+	}
+	depth, here, all := 0, 1, 1
+	for i := 0; i < len(pattern); i++ {
+		switch pattern[i] {
+		case '\\':
+			i++
+		case '{':
+			if depth++; depth > 1 {
+				return fmt.Errorf("pattern %s: braces within braces: write the patterns one by one", quote(pattern))
+			}
+			here = 1
+		case ',':
+			here++
+		case '}':
+			if depth == 1 {
+				depth, all = 0, all*here
+			}
+			if all > maxAlternatives {
+				return fmt.Errorf("pattern %s has more than %d alternatives: write several patterns",
+					quote(pattern), maxAlternatives)
+			}
+		}
+	}
+	return nil
+}
+
+// Check returns an error if a pattern is malformed, or if no name can match it or one of its alternatives. The
+// error names the character and the fix.
+func (k Kind) Check(pattern string) error {
+	if k.plain(pattern) {
+		return nil
+	}
+	if err := Syntax(pattern); err != nil {
+		return fmt.Errorf("%w; in a pattern, * matches one part of a path and ** any number", err)
+	}
+	noun := "repository"
+	if k.group {
+		noun = "group"
+	}
+	for _, one := range Alternatives(pattern) {
+		flaw := k.flaw(one)
+		switch {
+		case flaw == "":
+		case one == pattern:
+			return fmt.Errorf("no %s can match %s: it %s", noun, quote(pattern), flaw)
+		default:
+			return fmt.Errorf("no %s can match %s in %s: it %s", noun, quote(one), quote(pattern), flaw)
+		}
+	}
+	return nil
+}
+
+// plain reports whether a pattern is a valid name with stars for some of its letters. Almost all patterns are.
+func (k Kind) plain(pattern string) bool {
+	at := atStart
+	for i := 0; i < len(pattern) && at != invalid; i++ {
+		if c := pattern[i]; c == '*' {
+			at = inWord
+		} else {
+			at = k.next(at, c)
+		}
+	}
+	first, _, _ := strings.Cut(pattern, "/")
+	return at == inWord && len(pattern) <= maxBytes && (k.top == "" || first == k.top || first == Everything)
+}
+
+// flaw returns why no name matches a pattern without alternatives, and the fix. It is empty if some name does.
+func (k Kind) flaw(pattern string) string {
+	if k.plain(pattern) {
+		return ""
+	}
+	if flaw := foreign(pattern); flaw != "" {
+		return flaw
+	}
+	parts := split(pattern)
+	switch {
+	case !k.possible(parts):
+		return misplaced(pattern)
+	case k.top != "" && !overlap(parts, split(k.top+"/**")):
+		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s", k.top,
+			pattern)
+	}
+	return ""
+}
+
+// foreign describes the first character of a pattern that is neither a wildcard nor allowed in names.
+func foreign(pattern string) string {
+	inClass := false
+	for i, c := range pattern {
+		switch {
+		case strings.ContainsRune(inNames, c):
+		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0:
+		case inClass && (c == '!' || c == '^' || 'A' <= c && c <= 'Z'):
+		case inClass && c == ']', !inClass && c == '[':
+			inClass = !inClass
+		case !inClass && (c == '*' || c == '?'):
+		default:
+			return describe(c)
+		}
+	}
+	return ""
+}
+
+// describe names a character that no name has, and the fix.
+func describe(c rune) string {
+	name := fmt.Sprintf("'%c' (%U)", c, c)
+	switch {
+	case c == ' ':
+		return "has a space (U+0020); remove it, and write each pattern as an entry of its own"
+	case unicode.IsSpace(c) || !unicode.IsGraphic(c):
+		return fmt.Sprintf("has the invisible character %U; remove it", c)
+	case 'A' <= c && c <= 'Z':
+		return fmt.Sprintf("has the capital letter '%c'; write names in lower case", c)
+	case strings.ContainsRune(commas, narrow(c)):
+		return "has " + name + "; write each pattern as an entry of its own, such as [a/**, b/**]"
+	case unicode.Is(unicode.Quotation_Mark, c):
+		return "has the quotation mark " + name + "; remove it, or put straight ones around the whole pattern"
+	case c == ':' || c == '@':
+		return "has " + name + "; write only the name, without a host, tag or digest"
+	case c == '!':
+		return "has " + name + "; remove it, since a pattern can't be negated"
+	}
+	return "has " + name + "; names have only a-z, 0-9, '.', '_', '-' and '/'"
+}
+
+// misplaced describes why no name matches a pattern that has only allowed characters.
+func misplaced(pattern string) string {
+	switch {
+	case pattern == "":
+		return "is empty; remove the comma"
+	case pattern[0] == '/':
+		return "begins with '/'; remove that"
+	case strings.HasSuffix(pattern, "/"):
+		return "ends with '/'; remove that, or write /** for all that is below"
+	case strings.Contains(pattern, "//"):
+		return "has '/' twice in a row; remove one"
+	}
+	const separators = "._-"
+	for part := range strings.SplitSeq(pattern, "/") {
+		for i, c := range part {
+			switch {
+			case !strings.ContainsRune(separators, c):
+			case i == 0 || i == len(part)-1:
+				return fmt.Sprintf("has '%c' at the start or end of a part; write a letter, a digit or * there", c)
+			case strings.ContainsRune(separators, rune(part[i+1])) && (c == '.' || c != rune(part[i+1])):
+				return fmt.Sprintf("has '%c' after '%c'; write one of them", part[i+1], c)
+			}
+		}
+	}
+	return "has '_' or brackets where no name has such a character; write a-z or 0-9 there"
+}
+
+// Alternatives returns a pattern for each combination of the alternatives in braces, in their order.
+func Alternatives(pattern string) []string {
+	done, choices, open := []string{""}, []string(nil), false
+	text := ""
+	for pattern != "" {
+		one := first(pattern)
+		pattern = pattern[len(one):]
+		switch {
+		case one == "{" && !open:
+			done, text, open = combine(done, text), "", true
+		case one == "," && open:
+			choices, text = append(choices, text), ""
+		case one == "}" && open:
+			done, choices, text, open = combine(done, append(choices, text)...), nil, "", false
+		default:
+			text += one
+		}
+	}
+	return combine(done, text)
+}
+
+// combine returns each start with each end.
+func combine(starts []string, ends ...string) (out []string) {
+	for _, start := range starts {
+		for _, end := range ends {
+			out = append(out, start+end)
+		}
+	}
+	// Syntax counts too few alternatives if brackets contain a brace.
+	return slices.Clip(out[:min(len(out), maxAlternatives)])
+}
+
+// quote quotes a pattern, and shortens a long one.
+func quote(s string) string {
+	const most = 80
+	if len(s) > most {
+		return strconv.Quote(s[:most]) + "…"
+	}
+	return strconv.Quote(s)
+}

@@ -1,0 +1,195 @@
+package pattern
+
+import (
+	"encoding/binary"
+	"slices"
+	"strings"
+)
+
+// place is a state of the grammar of names.
+type place byte
+
+const (
+	atStart place = iota // of a part, or after '.' or "__": a letter or digit must follow
+	inWord               // the name may end here
+	afterUnderscore
+	afterDash // or after any separator in the path of a group
+	invalid
+)
+
+// next returns the place in a name after one more character.
+func (k Kind) next(at place, c byte) place {
+	switch {
+	case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
+		return inWord
+	case at == atStart:
+		return invalid
+	case c == '-' && at != afterUnderscore, k.group && (c == '.' || c == '_'):
+		return afterDash
+	case at == inWord && (c == '/' || c == '.'), at == afterUnderscore && c == '_':
+		return atStart
+	case at == inWord && c == '_':
+		return afterUnderscore
+	}
+	return invalid
+}
+
+// possible reports whether some name matches a pattern.
+func (k Kind) possible(parts []part) bool {
+	type state struct {
+		part int
+		at   place
+	}
+	seen := map[state]bool{}
+	var from func(i int, at place) bool
+	from = func(i int, at place) bool {
+		if at == invalid || seen[state{i, at}] {
+			return false
+		}
+		seen[state{i, at}] = true
+		if i == len(parts) {
+			return at == inWord
+		}
+		p := parts[i]
+		return p.many && from(i+1, at) || p.skip > 0 && from(i+p.skip, at) ||
+			slices.ContainsFunc([]byte(p.chars), func(c byte) bool { return from(i+p.step(), k.next(at, c)) })
+	}
+	return from(0, atStart)
+}
+
+// maxWork bounds the steps of a List, since some patterns take exponential time to compare. It takes about
+// a second. Thousands of ordinary patterns need a small part of it.
+const maxWork = 1 << 23
+
+// List is a list of patterns of repositories in which the first match counts. Each pattern belongs to a
+// numbered owner. The zero value is empty.
+type List struct {
+	parts   []part // of all entries; an empty part follows each entry
+	entries []entry
+	ownerAt map[int]int // by the index of the empty part
+	work    int
+}
+
+// entry is a pattern without alternatives.
+type entry struct {
+	prefix string // of all names that it matches
+	start  int    // in List.parts
+}
+
+// Add appends a pattern.
+func (l *List) Add(pattern string, owner int) {
+	if l.ownerAt == nil {
+		l.ownerAt = map[int]int{}
+	}
+	for _, one := range Alternatives(pattern) {
+		if !l.spend(16 * len(one)) { // this bounds the memory
+			return
+		}
+		l.entries = append(l.entries, entry{prefixOf(one), len(l.parts)})
+		l.parts = append(append(l.parts, split(one)...), part{})
+		l.ownerAt[len(l.parts)-1] = owner
+	}
+}
+
+// Hiders returns the owners that take repositories from a pattern, sorted, if together they take all of them.
+// It returns nil if a repository is left, or if the patterns are too complex to tell.
+func (l *List) Hiders(pattern string) []int {
+	var owners []int
+	for _, one := range Alternatives(pattern) {
+		more, all := l.hiders(one)
+		if !all {
+			return nil
+		}
+		owners = append(owners, more...)
+	}
+	slices.Sort(owners)
+	return slices.Compact(owners)
+}
+
+// hiders follows all names at once through a pattern and through the list, until a name matches only the pattern.
+func (l *List) hiders(pattern string) (owners []int, all bool) {
+	var starts []int
+	if l.spend(len(pattern) + len(l.entries)/16) {
+		prefix := prefixOf(pattern)
+		for _, e := range l.entries {
+			if strings.HasPrefix(prefix, e.prefix) || strings.HasPrefix(e.prefix, prefix) {
+				starts = append(starts, e.start)
+			}
+		}
+	}
+	if len(starts) == 0 {
+		return nil, false
+	}
+	type state struct {
+		at          place
+		own, listed []int // the parts that are next
+	}
+	parts := append(split(pattern), part{})
+	queue, seen := []state{{atStart, reach(parts, []int{0}), reach(l.parts, starts)}}, map[string]bool{}
+	for ; len(queue) > 0; queue = queue[1:] {
+		s := queue[0]
+		if s.at == inWord && slices.Contains(s.own, len(parts)-1) {
+			i := slices.IndexFunc(s.listed, func(i int) bool { _, end := l.ownerAt[i]; return end })
+			if i < 0 {
+				return nil, false
+			}
+			owners = append(owners, l.ownerAt[s.listed[i]])
+		}
+		for _, c := range []byte(inNames) {
+			next := state{at: Repositories.next(s.at, c), own: advance(parts, s.own, c)}
+			if next.at == invalid || len(next.own) == 0 {
+				continue
+			}
+			if !l.spend(4 + len(s.own) + len(s.listed)) {
+				return nil, false
+			}
+			next.listed = advance(l.parts, s.listed, c)
+			key := []byte{byte(next.at)}
+			for _, i := range slices.Concat([]int{len(next.own)}, next.own, next.listed) {
+				key = binary.AppendUvarint(key, uint64(i))
+			}
+			if !seen[string(key)] {
+				seen[string(key)], queue = true, append(queue, next)
+			}
+		}
+	}
+	return owners, true
+}
+
+// spend counts steps, and reports whether they are within the bound.
+func (l *List) spend(steps int) bool {
+	l.work = min(l.work+steps, maxWork)
+	return l.work < maxWork
+}
+
+// prefixOf returns the text with which all names that match a pattern begin.
+func prefixOf(pattern string) string {
+	if i := strings.IndexAny(pattern, `*?[\`); i >= 0 {
+		return strings.TrimSuffix(pattern[:i], "/") // a/** also matches a
+	}
+	return pattern
+}
+
+// advance returns the parts that are next after a character, sorted.
+func advance(parts []part, now []int, c byte) []int {
+	var next []int
+	for _, i := range now {
+		if strings.IndexByte(parts[i].chars, c) >= 0 {
+			next = append(next, i+parts[i].step())
+		}
+	}
+	return reach(parts, next)
+}
+
+// reach returns the parts from, and those that follow them without a character, sorted.
+func reach(parts []part, from []int) []int {
+	seen := map[int]bool{}
+	for n := 0; n < len(from); n++ {
+		i := from[n]
+		if p := parts[i]; (p.many || p.skip > 0) && !seen[i] {
+			seen[i], from = true, append(from, i+1-p.step(), i+p.skip)
+		}
+	}
+	slices.Sort(from)
+	return slices.Compact(from)
+}
