@@ -7,12 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -190,7 +190,7 @@ func (s *harborSetup) setUpHookSecret(ctx context.Context, projects []harbor.Pro
 
 // readSecret returns the text of a file; "" if there is none.
 func readSecret(file string) (string, error) {
-	b, err := os.ReadFile(file)
+	b, err := bounded.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -106,7 +107,7 @@ func (s *harborSetup) readConfig(env func(string) string, required bool) error {
 		return err
 	}
 	s.env = func(name string) (string, bool) { v := env(name); return v, v != "" }
-	s.text, err = os.ReadFile(s.configFile)
+	s.text, err = bounded.ReadFile(s.configFile)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && (required || s.write):
 		return &client.Problem{What: s.configFile + " does not exist", Err: err,

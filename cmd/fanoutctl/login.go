@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"os/exec"
 	"runtime"
 	"slices"
@@ -20,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -175,7 +175,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		return err
 	}
 	if f.secretFile != "" {
-		secret, err := os.ReadFile(f.secretFile)
+		secret, err := bounded.ReadFile(f.secretFile)
 		if err != nil {
 			return err
 		}

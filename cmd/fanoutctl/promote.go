@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/docs/schemas"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -171,23 +172,10 @@ func wrongUsage(what, hint string) error {
 
 // readInput reads a file, or stdin if name is "-".
 func (a *app) readInput(name string) ([]byte, error) {
-	var in io.Reader = a.stdin
-	if name != "-" {
-		f, err := os.Open(name)
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		in = f
+	if name == "-" {
+		return bounded.Read("stdin", a.stdin, plan.MaxBytes)
 	}
-	data, err := io.ReadAll(io.LimitReader(in, plan.MaxBytes+1))
-	if err != nil {
-		return nil, fmt.Errorf("reading %s: %w", name, err)
-	}
-	if len(data) > plan.MaxBytes {
-		return nil, fmt.Errorf("%s is larger than %s", name, view.Bytes(plan.MaxBytes))
-	}
-	return data, nil
+	return bounded.ReadFileUpTo(name, plan.MaxBytes)
 }
 
 func (a *app) promote(ctx context.Context, p *promotion) error {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/grpc/grpclog"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/sdnotify"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -174,12 +175,7 @@ func reloadOn(ctx context.Context, hup <-chan os.Signal, reload func()) {
 
 // load reads a configuration. With read, it also checks that the files in it can be read.
 func load(file string, read func(string) error) (*config.Config, error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, fmt.Errorf("reading the configuration: %w", err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, config.MaxBytes+1))
+	data, err := bounded.ReadFileUpTo(file, config.MaxBytes)
 	if err != nil {
 		return nil, fmt.Errorf("reading the configuration: %w", err)
 	}

@@ -5,7 +5,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
+
+	"github.com/fanout-io/fanout/internal/bounded"
 )
 
 // ErrEmpty is the error for a file without a certificate.
@@ -13,7 +14,7 @@ var ErrEmpty = errors.New("contains no PEM certificate")
 
 // Read returns the authorities of the system, and those in a PEM file.
 func Read(file string) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(file)
+	pem, err := bounded.ReadFileUpTo(file, bounded.MaxBundle)
 	if err != nil {
 		return nil, err
 	}

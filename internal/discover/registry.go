@@ -9,12 +9,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"net/url"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -173,7 +173,7 @@ func (f finder) describe(ctx context.Context, r config.Registry, id registry.Ide
 		return Finding{Text: text + ". It needs a login.", Fix: fix, Login: LoginMissing}
 	}
 	if password == "" {
-		data, _ := os.ReadFile(r.PasswordFile) // a file that is missing has no password yet
+		data, _ := bounded.ReadFile(r.PasswordFile) // a file that is missing has no password yet
 		if password = textfile.Value(data); password == "" {
 			fix := "Set registry.passwordFile."
 			if r.PasswordFile != "" {

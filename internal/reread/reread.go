@@ -3,21 +3,16 @@ package reread
 
 import (
 	"bytes"
-	"fmt"
-	"io"
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/bounded"
 )
 
-const (
-	// Interval is the minimum time between two checks for changed files. Get triggers the checks.
-	Interval = time.Second
-	// MaxBytes is the largest size of a file.
-	MaxBytes = 1 << 20
-)
+// Interval is the minimum time between two checks for changed files. Get triggers the checks.
+const Interval = time.Second
 
 // Value is parsed from the contents of files. It is safe for concurrent use.
 type Value[T any] struct {
@@ -76,24 +71,11 @@ func (v *Value[T]) Get() T {
 
 func (v *Value[T]) read() (contents [][]byte, err error) {
 	for _, file := range v.files {
-		content, err := readFile(file)
+		content, err := bounded.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
 		contents = append(contents, content)
 	}
 	return contents, nil
-}
-
-func readFile(file string) ([]byte, error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	content, err := io.ReadAll(io.LimitReader(f, MaxBytes+1))
-	if err == nil && len(content) > MaxBytes {
-		err = fmt.Errorf("%s is larger than %d bytes; check that this is the right file", file, MaxBytes)
-	}
-	return content, err
 }

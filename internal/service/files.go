@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/bounded"
 )
 
 // hidden are the directories that the unit hides from the agent, with the setting that shows them.
@@ -61,7 +62,7 @@ func adopt(ctx context.Context, file *string, dir, name string) (string, error) 
 	if showing(*file) == "" && call(ctx, "runuser", "-u", account, "--", "test", "-r", *file) == nil {
 		return "", nil
 	}
-	text, err := os.ReadFile(*file)
+	text, err := bounded.ReadFileUpTo(*file, bounded.MaxBundle)
 	if errors.Is(err, fs.ErrNotExist) { // it comes later
 		return "", nil
 	}

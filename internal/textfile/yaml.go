@@ -1,9 +1,14 @@
 package textfile
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
 )
 
 var syntaxError = regexp.MustCompile(`^(?:yaml: )?(?:line (\d+): )?(.*)$`)
@@ -27,4 +32,73 @@ func YAMLError(err error) (line int, what string) {
 		}
 	}
 	return line, m[2]
+}
+
+const (
+	// maxExpanded bounds the size of a document with each alias replaced by its value. A value counts as
+	// valueBytes more than its text. No file of 1 MiB reaches it without aliases.
+	maxExpanded, valueBytes = 16 << 20, 8
+	// maxKeys bounds the keys of a mapping, since the decoder compares each with all others.
+	maxKeys = 4096
+)
+
+// Oversized returns a flaw if aliases make a document too large to read, or nil.
+func Oversized(doc *yaml.Node) *Flaw {
+	sizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
+	var flaw *Flaw
+	var size func(n *yaml.Node) int
+	size = func(n *yaml.Node) int {
+		sum := valueBytes + len(n.Value) + sizes[n.Alias]
+		for _, below := range n.Content {
+			if sum += size(below); flaw == nil && sum > maxExpanded {
+				flaw = &Flaw{below.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
+			}
+			if flaw != nil {
+				return 0
+			}
+		}
+		if n.Anchor != "" {
+			sizes[n] = sum
+		}
+		return sum
+	}
+	size(doc)
+	return flaw
+}
+
+// Undecodable returns the first flaw that would cost the YAML decoder much time or memory, or nil. The decoder
+// reports a key that is repeated n times with n² errors.
+func Undecodable(doc *yaml.Node) *Flaw { return cmp.Or(Oversized(doc), wrongKeys(doc)) }
+
+func wrongKeys(n *yaml.Node) *Flaw {
+	if n.Kind == yaml.MappingNode {
+		lines := map[string]int{}
+		for i := 0; i < len(n.Content); i += 2 {
+			key := n.Content[i]
+			if first, twice := lines[key.Value]; twice {
+				return &Flaw{key.Line, fmt.Sprintf("mapping key %.80q already defined at line %d; keep one of them",
+					key.Value, first)}
+			}
+			if lines[key.Value] = key.Line; len(lines) > maxKeys {
+				return &Flaw{n.Line, fmt.Sprintf("has more than %d keys; check that this is the right file", maxKeys)}
+			}
+		}
+	}
+	for _, below := range n.Content {
+		if flaw := wrongKeys(below); flaw != nil {
+			return flaw
+		}
+	}
+	return nil
+}
+
+// MaxErrors is the largest number of errors that are reported about one file.
+const MaxErrors = 100
+
+// Shorten returns an error of the YAML decoder with at most MaxErrors of its lines.
+func Shorten(err error) error {
+	if te := new(yaml.TypeError); errors.As(err, &te) && len(te.Errors) > MaxErrors {
+		return &yaml.TypeError{Errors: append(te.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}
+	}
+	return err
 }

@@ -7,7 +7,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"sync"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
+
+	"github.com/fanout-io/fanout/internal/bounded"
 )
 
 const (
@@ -23,7 +24,6 @@ const (
 	// racyWindow is the age below which a file may still change without a new time or size, so it is read
 	// again.
 	racyWindow = 2 * time.Second
-	maxFile    = 1 << 20
 )
 
 // Files names the PEM files of one identity. TrustDomain is the trust domain of the fabric.
@@ -338,17 +338,9 @@ func checkTimes(cert *x509.Certificate, now time.Time) error {
 }
 
 func readPEM(what, path string) ([]byte, error) {
-	f, err := os.Open(path)
+	b, err := bounded.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("loading identity: %s file: %w", what, err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err != nil {
-		return nil, fmt.Errorf("loading identity: %s file %s: %w", what, path, err)
-	}
-	if len(b) > maxFile {
-		return nil, fmt.Errorf("loading identity: %s file %s is larger than %d bytes", what, path, maxFile)
 	}
 	return b, nil
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -103,7 +104,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 
 // joined reports whether the site has its configuration.
 func (e *Enrollment) joined(file string) (bool, error) {
-	data, err := os.ReadFile(file)
+	data, err := bounded.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
@@ -130,7 +131,7 @@ func (e *Enrollment) lookup(name string) (string, bool) {
 
 // key returns the private key of the site, which is created once. The directory may not have another identity.
 func (e *Enrollment) key() (*ecdsa.PrivateKey, error) {
-	data, err := os.ReadFile(filepath.Join(e.Site.Dir, identity.CertFile))
+	data, err := bounded.ReadFile(filepath.Join(e.Site.Dir, identity.CertFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -18,7 +19,7 @@ var identityKeys = []string{"site", "group", "tls", "raft", "fabric"}
 // ReadSettings reads further keys of the configuration from a file. What the file says about directories, addresses to
 // listen on and the registry counts if nothing else is known.
 func (s *Site) ReadSettings(file string) error {
-	data, err := os.ReadFile(file)
+	data, err := bounded.ReadFile(file)
 	if err != nil {
 		return err
 	}
@@ -32,7 +33,7 @@ func (s *Site) ReadSettings(file string) error {
 		Registry config.Registry
 	}
 	if err := doc.Decode(&known); err != nil {
-		return fmt.Errorf("%s: %w", file, err)
+		return fmt.Errorf("%s: %w", file, textfile.Shorten(err))
 	}
 	if dir := known.DataDir; dir != "" {
 		if s.DataDir != "" && s.DataDir != defaultDataDir && s.DataDir != dir {
@@ -57,8 +58,15 @@ func (s *Site) ReadSettings(file string) error {
 // parseExtra parses further keys.
 func parseExtra(data []byte) (*yaml.Node, error) {
 	doc := &yaml.Node{}
-	if err := yaml.Unmarshal(data, doc); err != nil {
-		return nil, err
+	text, flaw := textfile.Decode(data)
+	if flaw == nil {
+		if err := yaml.Unmarshal(text, doc); err != nil {
+			return nil, err
+		}
+		flaw = textfile.Undecodable(doc)
+	}
+	if flaw != nil {
+		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
 	}
 	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
 		return nil, errors.New("has no keys with values, as a configuration has")

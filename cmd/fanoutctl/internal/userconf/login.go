@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/fanout-io/fanout/internal/bounded"
 )
 
 // Login is a login with OpenID Connect. It is good for the agents of one trust domain, and no others get its tokens.
@@ -31,7 +33,7 @@ func LoginPath(env func(string) string, trustDomain string) string {
 
 // LoadLogin reads a login; nil: there is none.
 func LoadLogin(path string) (*Login, error) {
-	b, err := os.ReadFile(path)
+	b, err := bounded.ReadFile(path)
 	if path == "" || errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

@@ -18,13 +18,12 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 )
 
 // ErrNoContext means that there is no context with that name.
 var ErrNoContext = errors.New("no such context")
-
-const maxFile = 1 << 20
 
 // File is the content of the file.
 type File struct {
@@ -66,20 +65,12 @@ func Load(path string) (*File, error) {
 	if path == "" {
 		return empty, nil
 	}
-	f, err := os.Open(path)
+	b, err := bounded.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return empty, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err != nil {
-		return nil, fmt.Errorf("reading configuration %s: %w", path, err)
-	}
-	if len(b) > maxFile {
-		return nil, fmt.Errorf("reading configuration: %s is larger than %d bytes", path, maxFile)
 	}
 	c, err := Parse(b)
 	if err != nil {
@@ -103,11 +94,18 @@ func Parse(b []byte) (*File, error) {
 	if flaw != nil {
 		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
 	}
+	var doc yaml.Node
+	if err := yaml.Unmarshal(text, &doc); err != nil {
+		return nil, err
+	}
+	if flaw := textfile.Undecodable(&doc); flaw != nil {
+		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
+	}
 	c := &File{}
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	dec.KnownFields(true)
 	if err := dec.Decode(c); err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
+		return nil, textfile.Shorten(err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, errors.New("the file has more than one YAML document; keep only one")

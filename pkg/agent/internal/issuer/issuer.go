@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -22,6 +21,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
@@ -116,12 +116,12 @@ func (i *Issuer) join(
 		res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
 	}
 	if file := i.Config.Trust.Root; file != "" && i.Config.Trust.Key != "" {
-		if res.TrustRoot, err = os.ReadFile(file); err == nil {
+		if res.TrustRoot, err = bounded.ReadFile(file); err == nil {
 			res.TrustSignature, err = a.Sign(res.GetTrustRoot())
 		}
 		if err == nil && app.GetGroup() == i.Config.Group { // any member of headquarters may have to sign
 			var key []byte
-			if key, err = os.ReadFile(i.Config.Trust.Key); err == nil {
+			if key, err = bounded.ReadFile(i.Config.Trust.Key); err == nil {
 				res.TrustKey, err = join.Seal(app.Key, key)
 			}
 		}

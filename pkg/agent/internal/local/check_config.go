@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -41,7 +42,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 			"the group will not take labels, subscribe, publish and drift from this file: %v", err)})
 	}
 	if file := cfg.Webhook.SecretFile; file != "" {
-		if secret, err := os.ReadFile(file); err == nil && textfile.Value(secret) == "" {
+		if secret, err := bounded.ReadFile(file); err == nil && textfile.Value(secret) == "" {
 			warnings = append(warnings, config.Warning{Fix: "write the secret into it", Problem: fmt.Sprintf(
 				"webhook.secretFile %s is empty, so notifications are taken from anybody", file)})
 		}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -32,7 +33,7 @@ func ConfiguredRegistry(r config.Registry) registry.Config {
 	}
 	if r.PasswordFile != "" {
 		rc.Password = func() (string, error) {
-			b, err := os.ReadFile(r.PasswordFile)
+			b, err := bounded.ReadFile(r.PasswordFile)
 			return textfile.Value(b), err
 		}
 	}

@@ -1,10 +1,12 @@
 package local
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -15,7 +17,10 @@ func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 	if t.Cert == "" {
 		return nil, nil
 	}
-	cert, err := tls.LoadX509KeyPair(t.Cert, t.Key)
+	chain, certErr := bounded.ReadFile(t.Cert)
+	key, keyErr := bounded.ReadFile(t.Key)
+	cert, err := tls.X509KeyPair(chain, key)
+	err = cmp.Or(certErr, keyErr, err)
 	if err != nil {
 		return nil, fmt.Errorf("loading http.tls: %w", err)
 	}

@@ -2,8 +2,8 @@ package local
 
 import (
 	"fmt"
-	"os"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -19,7 +19,7 @@ func LoadLogin(cfg *config.Config) (*login.Provider, error) {
 	c := login.Config{Issuer: o.Issuer, ClientID: o.ClientID, CAFile: o.CAFile, UsernameClaim: o.UsernameClaim,
 		TeamsClaim: o.TeamsClaim}
 	if o.ClientSecretFile != "" {
-		secret, err := os.ReadFile(o.ClientSecretFile)
+		secret, err := bounded.ReadFile(o.ClientSecretFile)
 		if err != nil {
 			return nil, fmt.Errorf("reading oidc.clientSecretFile: %w", err)
 		}

@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/htpasswd"
 	"github.com/fanout-io/fanout/internal/reread"
@@ -99,7 +99,7 @@ func checkUsers(file string) error {
 	if file == "" {
 		return nil
 	}
-	content, err := os.ReadFile(file)
+	content, err := bounded.ReadFile(file)
 	if err == nil {
 		_, err = htpasswd.Parse(file, content)
 	}
@@ -130,7 +130,7 @@ func warnRegistryCert(cfg *config.Config) []config.Warning {
 	if file == "" && cfg.Registry.Auth.Enabled() {
 		file = cfg.TLS.Cert
 	}
-	content, _ := os.ReadFile(file)
+	content, _ := bounded.ReadFile(file)
 	block, rest := pem.Decode(content)
 	for block != nil && block.Type != "CERTIFICATE" {
 		block, rest = pem.Decode(rest)

@@ -3,10 +3,10 @@ package local
 import (
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/reread"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -26,7 +26,7 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (t tree.Trust, err error) {
 	if c.Root == "" {
 		return t, nil
 	}
-	data, err := os.ReadFile(c.Root)
+	data, err := bounded.ReadFile(c.Root)
 	if err != nil {
 		return t, fmt.Errorf("reading trust.root: %w", err)
 	}

@@ -4,8 +4,8 @@ import (
 	"crypto/tls"
 	"errors"
 	"net/http"
-	"os"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/capool"
 	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/internal/textfile"
@@ -43,7 +43,7 @@ func roundTripWith(l *config.CheckLogin, req *http.Request) (*http.Response, err
 	if req.Response != nil || file == "" {
 		return t.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
 	}
-	data, err := os.ReadFile(file)
+	data, err := bounded.ReadFile(file)
 	secret := textfile.Value(data)
 	if err == nil && secret == "" { // while it is being replaced
 		err = errors.New(file + " is empty")

@@ -13,13 +13,13 @@ import (
 	"log/slog"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -100,7 +100,7 @@ func newNotifiers(list []config.Notify, logger *slog.Logger, r prometheus.Regist
 				if n.SecretFile == "" {
 					return "", nil
 				}
-				b, err := os.ReadFile(n.SecretFile)
+				b, err := bounded.ReadFile(n.SecretFile)
 				if err != nil {
 					return "", fmt.Errorf("reading notify.secretFile: %w", err)
 				}
