@@ -66,6 +66,10 @@ type Config struct {
 	Webhook   Webhook           `yaml:"webhook"`
 	Notify    []Notify          `yaml:"notify"`
 	Rollouts  Rollouts          `yaml:"rollouts"`
+
+	// Faults describe settings that can't do what their author meant, such as a pattern that no repository can
+	// match. Each names the line and the fix. An agent starts with them, and Check refuses them.
+	Faults []string `yaml:"-"`
 }
 
 // Raft configures the consensus within the group.

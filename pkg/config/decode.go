@@ -38,7 +38,7 @@ var wanted = map[string]string{
 // fix.
 func decodeError(name string, doc *yaml.Node, err error) error {
 	var te *yaml.TypeError
-	if !errors.As(err, &te) {
+	if !errors.As(textfile.Shorten(err), &te) {
 		line, what := textfile.YAMLError(err)
 		if line == 0 { // unknown
 			return fmt.Errorf("%s: is not valid YAML: %s", name, what)

@@ -25,9 +25,10 @@ func (n *Names) UnmarshalYAML(node *yaml.Node) error {
 	if err := node.Decode(&list); err != nil {
 		return err
 	}
-	*n = ""
+	var lines strings.Builder
 	for _, name := range list {
-		*n += Names(name + "\n")
+		lines.WriteString(name + "\n")
 	}
+	*n = Names(lines.String())
 	return nil
 }

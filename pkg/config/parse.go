@@ -21,13 +21,14 @@ const MaxBytes = 1 << 20
 var variable = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
 
 // Parse reads a configuration. name is the name of the file in errors; lookup returns the value of ${NAME}.
-// The error joins all errors, one per line, as "name:line: key: problem; fix".
+// The error joins all errors, one per line, as "name:line: key: problem; fix". Faults are no errors here: see
+// Config.Faults.
 func Parse(name string, data []byte, lookup func(string) (string, bool)) (*Config, error) {
 	c, _, err := parse(name, data, lookup)
 	return c, err
 }
 
-// Check is like Parse, and also checks with read that the files in the configuration can be read.
+// Check is like Parse, but refuses faults. It also checks with read that the files in the configuration can be read.
 func Check(name string, data []byte, lookup func(string) (string, bool), read func(file string) error) (*Config, error) {
 	c, v, err := parse(name, data, lookup)
 	if err != nil {
@@ -107,6 +108,9 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if err := yaml.Unmarshal(data, &doc); err != nil {
 		return nil, nil, decodeError(name, &doc, err)
 	}
+	if flaw := textfile.Undecodable(&doc); flaw != nil {
+		return nil, nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	}
 	c := defaults()
 	dec := yaml.NewDecoder(bytes.NewReader(data))
 	dec.KnownFields(true)
@@ -122,12 +126,14 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if err := v.err(); err != nil {
 		return nil, nil, err
 	}
+	c.findFaults(v)
 	return &c, v, nil
 }
 
 // expand replaces ${NAME} line by line, so that errors can name the line. It ignores comments.
 func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byte, error) {
 	var errs []error
+	size := len(data)
 	lines := strings.Split(string(data), "\n")
 	for i, line := range lines {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
@@ -139,13 +145,20 @@ func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byt
 			if !ok {
 				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here", name, i+1, key))
 			}
+			if size += len(value); size > 2*MaxBytes {
+				return ""
+			}
 			if strings.ContainsAny(value, "\n\r") {
 				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value", name, i+1, key))
 			}
 			return value
 		})
+		if size > 2*MaxBytes {
+			return nil, fmt.Errorf("%s:%d: environment variables make the file larger than %d bytes; use shorter values",
+				name, i+1, 2*MaxBytes)
+		}
 	}
-	return []byte(strings.Join(lines, "\n")), errors.Join(errs...)
+	return []byte(strings.Join(lines, "\n")), errors.Join(errs[:min(len(errs), textfile.MaxErrors)]...)
 }
 
 // fill sets the defaults that depend on other keys.

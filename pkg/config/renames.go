@@ -45,10 +45,11 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 			}
 		}
 	}
-	*r = ""
+	var lines strings.Builder
 	for _, rule := range list {
-		*r += Renames(rule.Match + "\t" + rule.As + "\n")
+		lines.WriteString(rule.Match + "\t" + rule.As + "\n")
 	}
+	*r = Renames(lines.String())
 	return nil
 }
 
@@ -94,29 +95,12 @@ func (c *Config) validateRenames(v *validator) {
 
 // failItem adds an error about an entry of the list with a dotted path.
 func (v *validator) failItem(path string, i int, format string, args ...any) {
+	if v.full() {
+		return
+	}
 	line := lineOf(v.doc, strings.Split(path, "."))
-	if list := valueOf(v.doc, strings.Split(path, ".")); list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
+	if list := v.value(path); list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
 		line = list.Content[i].Line
 	}
 	v.note(path, line, fmt.Sprintf(format, args...))
-}
-
-// valueOf returns the value at a path in the file, or nil.
-func valueOf(n *yaml.Node, path []string) *yaml.Node {
-	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
-		n = n.Content[0]
-	}
-	for _, key := range path {
-		var found *yaml.Node
-		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
-			if n.Content[i].Value == key {
-				found = n.Content[i+1]
-			}
-		}
-		if found == nil {
-			return nil
-		}
-		n = found
-	}
-	return n
 }

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/internal/textfile"
 )
@@ -104,7 +104,7 @@ func (n Notify) Address() (string, error) {
 	if n.URLFile == "" {
 		return n.URL, nil
 	}
-	data, err := os.ReadFile(n.URLFile)
+	data, err := bounded.ReadFile(n.URLFile)
 	if err != nil {
 		return "", fmt.Errorf("reading notify.urlFile: %w", err)
 	}

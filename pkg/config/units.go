@@ -27,8 +27,28 @@ var sizeUnits = map[string]float64{
 	"": 1, "b": 1, "kb": 1e3, "mb": 1e6, "gb": 1e9, "tb": 1e12, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40,
 }
 
-// ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits).
+// ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits). It refuses a unit
+// with a capital B, which stands for bytes.
 func ParseRate(s string) (Rate, error) {
+	r, err := parseBits(s)
+	if err == nil && inBytes(s) {
+		return 0, bytesError(s, r)
+	}
+	return r, err
+}
+
+// inBytes reports whether a valid rate has a unit such as MBps.
+func inBytes(s string) bool { return strings.Contains(s, "B") }
+
+// bytesError is the error for a rate in bytes that was read as a rate in bits.
+func bytesError(s string, read Rate) error {
+	mbps := func(bits float64) string { return strconv.FormatFloat(bits/1e6, 'f', -1, 64) + "Mbps" }
+	return fmt.Errorf("%q has a capital B, which means bytes, but rates are in bits; write %s if you mean bytes, or %s",
+		s, mbps(8*float64(read)), mbps(float64(read)))
+}
+
+// parseBits reads a rate in bits, whatever the case of its unit.
+func parseBits(s string) (Rate, error) {
 	if s == "unlimited" || s == "" {
 		return 0, nil
 	}
@@ -66,7 +86,7 @@ func parseQuantity(s string, units map[string]float64) (int64, error) {
 
 // UnmarshalYAML implements yaml.Unmarshaler.
 func (r *Rate) UnmarshalYAML(n *yaml.Node) error {
-	v, err := ParseRate(n.Value)
+	v, err := parseBits(n.Value) // bytes are a fault: see Config.Faults
 	if err != nil || n.Kind != yaml.ScalarNode {
 		return notA(n, "Rate")
 	}

@@ -15,10 +15,15 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/origin"
+	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/textfile"
 )
 
 // siteName matches the names that a site can have.
 var siteName = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
+
+// maxPatterns is the largest number of patterns in a list. The catalog has the same limit.
+const maxPatterns = 4096
 
 type validator struct {
 	name     string
@@ -28,20 +33,34 @@ type validator struct {
 
 type problem struct {
 	line int // 0: not in the file
-	err  error
+	text string
 }
 
-// err joins all errors in the order of the file.
-func (v *validator) err() error {
+// texts returns all errors in the order of the file.
+func (v *validator) texts() (out []string) {
 	slices.SortStableFunc(v.problems, func(a, b problem) int {
-		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.err.Error(), b.err.Error()))
+		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
-	var errs []error
 	for _, p := range v.problems {
-		errs = append(errs, p.err)
+		out = append(out, p.text)
+	}
+	if v.full() {
+		out = append(out, v.name+": more errors are not shown")
+	}
+	return out
+}
+
+// err joins all errors.
+func (v *validator) err() error {
+	var errs []error
+	for _, text := range v.texts() {
+		errs = append(errs, errors.New(text))
 	}
 	return errors.Join(errs...)
 }
+
+// full reports whether no more errors are collected.
+func (v *validator) full() bool { return len(v.problems) == textfile.MaxErrors }
 
 // fail adds an error about the key with a dotted path.
 func (v *validator) fail(path, format string, args ...any) {
@@ -50,11 +69,14 @@ func (v *validator) fail(path, format string, args ...any) {
 
 // note adds an error. The line is 0 if the key is not in the file.
 func (v *validator) note(path string, line int, text string) {
+	if v.full() {
+		return
+	}
 	where := v.name
 	if line > 0 {
 		where = fmt.Sprintf("%s:%d", v.name, line)
 	}
-	v.problems = append(v.problems, problem{line, fmt.Errorf("%s: %s: %s", where, path, text)})
+	v.problems = append(v.problems, problem{line, fmt.Sprintf("%s: %.200s: %.2000s", where, path, text)})
 }
 
 // lineOf returns the line of a key, or of its closest parent in the file.
@@ -304,9 +326,15 @@ func (c *Config) validatePolicy(v *validator) {
 	oneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")
 	oneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
 	patterns := func(path string, list []string) {
+		if len(list) > maxPatterns {
+			v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)
+			return
+		}
 		for _, p := range list {
 			if p == "" || !doublestar.ValidatePattern(p) {
 				v.fail(path, "%q is not a valid pattern; write a repository, with * for one part and ** for any number", p)
+			} else if err := pattern.Syntax(p); err != nil {
+				v.fail(path, "%v", err)
 			}
 		}
 	}

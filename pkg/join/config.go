@@ -169,8 +169,18 @@ func (s *Site) Config() ([]byte, error) {
 	if err := enc.Encode(node); err != nil {
 		return nil, err
 	}
-	if _, err := config.Parse(file(ConfigFile), b.Bytes(), func(string) (string, bool) { return "", false }); err != nil {
+	cfg, err := config.Parse(file(ConfigFile), b.Bytes(), func(string) (string, bool) { return "", false })
+	switch {
+	case err != nil:
 		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
+	case len(cfg.Faults) > 0 && s.Settings == nil:
+		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
+	case len(cfg.Faults) > 0: // faults in the settings of the group must not keep a new member out
+		own := *s
+		own.Settings = nil
+		if _, err := own.Config(); err != nil {
+			return nil, err
+		}
 	}
 	return b.Bytes(), nil
 }

@@ -1,6 +1,7 @@
 package join
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fanout-io/fanout/pkg/config"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // TestReadSettings: what a file with further keys says, and what was found out or created here, become one configuration.
@@ -100,5 +102,30 @@ func TestReadSettings(t *testing.T) {
 	s := Site{DataDir: "/data"}
 	if err := s.ReadSettings(file); err == nil || !strings.Contains(err.Error(), file+": dataDir is /srv/fanout, but --data-dir is /data") {
 		t.Errorf("two data directories: %v", err)
+	}
+}
+
+// TestReadSettings_Refuses checks files that are too large or faulty. Faults of the group don't keep a member out.
+func TestReadSettings_Refuses(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		strings.Repeat("#", 2<<20):           "is larger than 1 MiB",
+		strings.Repeat("dataDir: a\n", 1000): `line 2: mapping key "dataDir" already defined at line 1; keep one of them`,
+		"limits: {download: 8MBps}":          "capital B",
+		"limits: {download: 8Mbps}":          "<nil>",
+	} {
+		file := filepath.Join(t.TempDir(), "settings.yaml")
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s := Site{Dir: "/etc/fanout", DataDir: defaultDataDir, Group: "hq", Name: "hq-a", TrustDomain: "example.com",
+			Host: "127.0.0.1", Settings: &catalogv1.GroupSettings{Labels: map[string]string{"tier:top": ""}}}
+		err := s.ReadSettings(file)
+		if err == nil {
+			_, err = s.Config()
+		}
+		if got := fmt.Sprint(err); !strings.Contains(got, want) || len(got) > 500 {
+			t.Errorf("%.30q: %.500s; want %s", text, got, want)
+		}
 	}
 }
