@@ -150,6 +150,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	root.InitDefaultCompletionCmd()
 	describeCompletion(root)
 	completePaths(root)
+	readDecimals(root)
 	a.noteStart(root)
 	return root
 }
