@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -76,8 +77,8 @@ func (a *app) accessApplyCommand() *cobra.Command {
 		Short: "Set who may do what from a file",
 		Long: `Replace all roles and grants by those in FILE, or from stdin if FILE is "-". It applies at headquarters
 at once, and at every other group as soon as it is connected. The command refuses a file that would take
-the role admin from you, unless you use --force. Users of an agent's own machine may always do everything
-there, through its socket.`,
+the role admin from you, or that would remove all roles, unless you use --force. Users of an agent's own
+machine may always do everything there, through its socket.`,
 		Example: `  fanoutctl access apply -f access.yaml`,
 		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -88,11 +89,16 @@ there, through its socket.`,
 			if req.Access, err = plan.ParseAccess(file, data); err != nil {
 				return err
 			}
-			return a.setAccess(cmd.Context(), req)
+			if err := a.setAccess(cmd.Context(), req); err != nil || !access.Open(req.GetAccess()) {
+				return err
+			}
+			fmt.Fprintln(a.stderr, "Warning: the file has no bindings. Everybody with a user certificate may operate, publish "+
+				"and approve, and only you may administer.")
+			return nil
 		},
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the roles, or - for stdin (required)")
-	cmd.Flags().BoolVar(&req.Force, "force", false, "apply the file even if you lose the role admin")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "apply the file even if you lose the role admin, or no roles are left")
 	_ = cmd.MarkFlagRequired("file")
 	return cmd
 }

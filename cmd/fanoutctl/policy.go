@@ -71,7 +71,8 @@ func (a *app) policyApplyCommand() *cobra.Command {
 		Long: `Create or update the policies in FILE, or from stdin if FILE is "-". A policy with an existing
 name replaces that policy and keeps its position; new policies are added at the end. With --prune,
 the policies in FILE replace all others, in the order of the file. Images that are already
-published are not affected.`,
+published are not affected. The command refuses a policy that could never apply, because no
+repository can match it or because earlier policies match all its repositories.`,
 		Example: `  fanoutctl policy apply -f policies.yaml
   fanoutctl policy apply -f policies.yaml --prune`,
 		Args:              noArgs,

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -34,8 +34,8 @@ func (f *existingFlags) args(refs cobra.PositionalArgs) cobra.PositionalArgs {
 			}
 			return refs(cmd, given)
 		}
-		for _, pattern := range given {
-			if err := catalog.ValidatePattern(pattern); err != nil {
+		for _, p := range given {
+			if err := pattern.Repositories.Check(p); err != nil {
 				return err
 			}
 		}

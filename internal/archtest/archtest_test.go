@@ -33,6 +33,7 @@ var rank = map[string]int{
 	// The parts of the agent, each with those before it.
 	"pkg/agent/internal/work": 10, "pkg/agent/internal/words": 10, "pkg/agent/internal/naming": 10, "pkg/agent/internal/peers": 11,
 	"pkg/agent/internal/calls": 10, "pkg/agent/internal/guard": 12, "pkg/agent/internal/metrics": 12, "pkg/agent/internal/causes": 12,
+	"pkg/agent/internal/faults":  12,
 	"pkg/agent/internal/local":   13,
 	"pkg/agent/internal/history": 14, "pkg/agent/internal/issuer": 14,
 	"pkg/agent/internal/source":  15,
@@ -71,7 +72,8 @@ var onlyIn = []struct {
 }
 
 // pure packages get all inputs as arguments.
-var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/condition", "internal/grouppath", "internal/textfile"}
+var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/condition", "internal/grouppath", "internal/textfile",
+	"internal/pattern"}
 
 // impure lists imports that a pure package may not use.
 var impure = []string{

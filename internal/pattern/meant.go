@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-
-	"github.com/fanout-io/fanout/internal/pasted"
 )
 
 // commas are what people put between the entries of a list.
@@ -14,6 +12,8 @@ const commas = ",;|、"
 
 var (
 	looseSlash = regexp.MustCompile(` */ *`)
+	// host matches the address of a registry before a name.
+	host = regexp.MustCompile(`^([a-z]+://[^/]*|[^/]*:[0-9]+)/`)
 	// unknown matches text that may stand for any letters, with the stars next to it.
 	unknown = regexp.MustCompile(`\**(?:[^a-z0-9._*?-]\**)+`)
 )
@@ -55,8 +55,9 @@ func (k Kind) repair(word string) string {
 		return word
 	}
 	word = strings.ReplaceAll(strings.Trim(word, "!^$()[]"), `\`, "/")
-	if strings.ContainsAny(word, ":@") {
-		word, _, _ = strings.Cut(pasted.Parse(word).Repository, ":")
+	word = host.ReplaceAllString(word, "")
+	if end := strings.IndexAny(word, ":@"); end >= 0 { // a tag or a digest
+		word = word[:end]
 	}
 	if strings.HasSuffix(word, "/") {
 		word += Everything

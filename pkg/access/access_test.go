@@ -148,3 +148,17 @@ func TestShown(t *testing.T) {
 		t.Errorf("without a table: %v", got)
 	}
 }
+
+// TestCheck_GrantsOnly checks that a table without bindings leaves the rules to the person who changed it.
+func TestCheck_GrantsOnly(t *testing.T) {
+	only := &catalogv1.Access{ChangedBy: "alice", Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd"}}}}
+	for name, admin := range map[string]bool{"alice": true, access.Local: true, "guest": false} {
+		p := access.Person{Name: name}
+		if err := access.Check(only, p, access.Action{Verb: access.Administer, Group: "hq"}); (err == nil) != admin {
+			t.Errorf("%s administers: %v", name, err)
+		}
+		if err := access.Check(only, p, access.Action{Verb: access.Publish, Group: "hq"}); err != nil {
+			t.Errorf("%s publishes: %v", name, err)
+		}
+	}
+}

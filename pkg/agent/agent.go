@@ -19,6 +19,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
@@ -145,6 +146,7 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 	if err := local.Check(cfg); err != nil { // first, so that a start refuses nothing that --check accepts
 		return nil, err
 	}
+	a.NoteFaults(cfg)
 	var err error
 	if a.Identity, err = local.LoadIdentity(cfg, a.Logger); err != nil {
 		return nil, err
@@ -161,7 +163,7 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 		return nil, err
 	}
 	if cfg.Webhook.SecretFile != "" {
-		secret, err := os.ReadFile(cfg.Webhook.SecretFile)
+		secret, err := bounded.ReadFile(cfg.Webhook.SecretFile)
 		if err != nil {
 			return nil, fmt.Errorf("reading webhook.secretFile: %w", err)
 		}
@@ -356,6 +358,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { a.rollouts.Run(gctx); return nil })
 	g.Go(func() error { a.reportContacts(gctx); return nil })
 	g.Go(func() error { a.applyInitialAccess(gctx); return nil })
+	g.Go(func() error { a.watchFaults(gctx); return nil })
 	if a.Config.Authority.Dir != "" {
 		g.Go(func() error { a.issuer.WatchAuthority(gctx); return nil })
 	}

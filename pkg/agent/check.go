@@ -1,13 +1,15 @@
 package agent
 
 import (
+	"errors"
+
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Check returns the error with which New would refuse a configuration. It reads the files that the
-// configuration names, but writes nothing and makes no connections.
-func Check(cfg *config.Config) error { return local.Check(cfg) }
+// Check returns the error with which New would refuse a configuration, and its faults, with which New does not. It
+// reads the files that the configuration names, but writes nothing and makes no connections.
+func Check(cfg *config.Config) error { return errors.Join(local.Check(cfg), local.RefuseFaults(cfg)) }
 
 // CheckData returns an error if the data directory of a new site has the data of another one, with which its group would
 // never get a root. founds says that the site founds a new fabric. It changes nothing there.

@@ -135,6 +135,7 @@ func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, s
 	a.putResources(h)
 	a.publisher.ReportWebhooks(h)
 	a.AddNames(h)
+	h.Faults = a.faultTexts()
 	for _, p := range pending {
 		h.BytesLeft += p.GetBytesLeft()
 		if tree.Unpublished(p) {

@@ -11,8 +11,11 @@ import (
 )
 
 // Reload applies new rate limits, and reads the certificates again. All other changes need a restart: if there are
-// any, Reload changes nothing and returns an error.
+// any, or if the configuration has faults, Reload changes nothing and returns an error.
 func (a *Agent) Reload(cfg *config.Config) error {
+	if err := local.RefuseFaults(cfg); err != nil {
+		return err
+	}
 	if a.NeedsRestart(cfg) {
 		return fmt.Errorf("the configuration changed in more than limits.download and limits.upload; restart the " +
 			"agent to apply that")
@@ -28,6 +31,7 @@ func (a *Agent) Reload(cfg *config.Config) error {
 	}
 	a.httpCert.Store(cert)
 	a.setLimits(cfg.Limits)
+	a.NoteFaults(cfg)
 	a.Logger.Info("reloaded", "download", int64(cfg.Limits.Download), "upload", int64(cfg.Limits.Upload))
 	return nil
 }

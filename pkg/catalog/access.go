@@ -1,11 +1,13 @@
 package catalog
 
 import (
+	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/pattern"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -159,14 +161,37 @@ func NewerAccess(told, held *catalogv1.Access) bool {
 
 // Granted returns the repositories that a group may have; nil: all. A group that no grant names may have what
 // the group above it may have.
+//
+// Earlier releases stored grants whose patterns no group can match. Such a grant limits the groups that it was
+// probably meant for, and never gives them more.
 func Granted(t *catalogv1.Access, group string) *catalogv1.Subscription {
-	if len(t.GetGrants()) == 0 {
-		return nil
+	groups := pattern.Groups(grouppath.Headquarters(group))
+	written := granted(t, group, func(p string) []string { return []string{p} })
+	if !slices.ContainsFunc(t.GetGrants(), func(g *catalogv1.Grant) bool {
+		return slices.ContainsFunc(g.GetGroups(), func(p string) bool { return groups.Check(p) != nil })
+	}) {
+		return written
 	}
+	meant := granted(t, group, groups.Meant)
+	if written == nil || meant == nil {
+		return cmp.Or(written, meant)
+	}
+	both := &catalogv1.Subscription{}
+	scope := func(s *catalogv1.Subscription) *catalogv1.Scope {
+		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{s}}
+	}
+	for _, s := range Common(scope(written), scope(meant)).GetAnyOf() {
+		both.Repositories = append(both.Repositories, s.GetRepositories()...)
+	}
+	return both
+}
+
+// granted is Granted for one way to read the patterns of groups.
+func granted(t *catalogv1.Access, group string, read func(string) []string) *catalogv1.Subscription {
 	for path := group; path != ""; path = grouppath.Parent(path) {
 		var out *catalogv1.Subscription
 		for _, g := range t.GetGrants() {
-			if MatchPatterns(g.GetGroups(), nil, path) {
+			if slices.ContainsFunc(g.GetGroups(), func(p string) bool { return MatchPatterns(read(p), nil, path) }) {
 				if out == nil {
 					out = &catalogv1.Subscription{}
 				}

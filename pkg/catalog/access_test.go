@@ -194,3 +194,22 @@ func TestAccessChanges(t *testing.T) {
 		}
 	}
 }
+
+// TestMayHave_FaultyGrant checks that a stored grant that no group can match limits groups, and gives none more.
+func TestMayHave_FaultyGrant(t *testing.T) {
+	table := &catalogv1.Access{Grants: []*catalogv1.Grant{
+		{Groups: []string{"HQ/gd/**"}, Repositories: []string{"app/**"}},
+		{Groups: []string{"hq/hn"}, Repositories: []string{"app/**", "base/**"}},
+		{Groups: []string{"hn/changsha"}, Repositories: []string{"app/**", "secret/**"}},
+	}}
+	for group, want := range map[string][3]bool{
+		"hq/gd/sz": {true, false, false}, "hq/hn": {true, true, false}, "hq/hn/changsha": {true, false, false},
+		"hq/other": {true, true, true},
+	} {
+		for i, repository := range []string{"app/web", "base/os", "secret/key"} {
+			if got := MayHave(table, group, repository); got != want[i] {
+				t.Errorf("%s may have %s: %v", group, repository, got)
+			}
+		}
+	}
+}

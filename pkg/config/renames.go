@@ -6,6 +6,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/internal/rename"
 )
 
@@ -76,7 +77,11 @@ func (c *Config) validateRenames(v *validator) {
 		rules[i] = rename.Rule(r)
 		for _, p := range []string{r.Match, r.As} {
 			if p != "" && !repositoryName.MatchString(example.Replace(p)) {
-				v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number", p)
+				why := ""
+				if err := pattern.Repositories.Check(p); err != nil {
+					why = " (" + err.Error() + ")"
+				}
+				v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number%s", p, why)
 				valid = false
 			}
 		}

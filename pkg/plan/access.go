@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -13,9 +15,22 @@ var userName = regexp.MustCompile(`^(\*|[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*|oidc:
 
 // ParseAccess reads who may do what. Errors have the same form as those of Parse.
 func ParseAccess(name string, data []byte) (*catalogv1.Access, error) {
-	src := &source{name: name}
+	return parseAccess(&source{name: name}, data)
+}
+
+// ParseInitialAccess is ParseAccess for a file that an agent reads at each start. It accepts patterns that nothing
+// can match, as earlier releases did.
+func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
+	return parseAccess(&source{name: name, lenient: true}, data)
+}
+
+func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	doc, ok := src.document(data, "write bindings. To allow everything to everybody again, run: fanoutctl access delete", "keep all bindings in one")
 	if !ok {
+		return nil, src.err()
+	}
+	if flaw := textfile.Oversized(doc.node); flaw != nil { // the limits of its lists allow millions of entries
+		src.fail(flaw.Line, "", "%s", flaw.Text)
 		return nil, src.err()
 	}
 	a := &catalogv1.Access{}
@@ -144,9 +159,13 @@ func (o object) patterns(key, fix string, required bool) []string {
 	if !found {
 		return nil
 	}
+	kind := pattern.Repositories
+	if key == "groups" {
+		kind = pattern.Groups("")
+	}
 	var out []string
 	for _, item := range v.texts(maxEntries, fix) {
-		item.pattern(true, nil, "")
+		item.pattern(kind)
 		out = append(out, item.node.Value)
 	}
 	return out

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"errors"
 	"regexp"
 	"strings"
 	"time"
@@ -9,7 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/internal/pattern"
 )
 
 // everything matches all groups that earlier waves have left.
@@ -156,7 +155,11 @@ func (w *Wave) selection(o object) {
 	if byPath {
 		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
 			s := item.node.Value
-			item.pattern(isPattern(s), grouppath.Valid, "group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*")
+			if isPattern(s) {
+				item.pattern(pattern.Groups(""))
+			} else if !grouppath.Valid(s) {
+				item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))
+			}
 			w.Groups = append(w.Groups, s)
 			w.entries = append(w.entries, place{item.line, item.key})
 		}
@@ -173,15 +176,10 @@ func (w *Wave) selection(o object) {
 // isPattern reports whether s is a pattern and not a path.
 func isPattern(s string) bool { return strings.ContainsAny(s, `*?[{\`) }
 
-// pattern checks v as a pattern, or with valid if it is a plain name.
-func (v value) pattern(pattern bool, valid func(string) bool, what string) {
-	s := v.node.Value
-	if pattern {
-		if refusal := (*catalog.Refusal)(nil); errors.As(catalog.ValidatePattern(s), &refusal) {
-			v.fail("%s; in a pattern, * matches one part of a path and ** any number", refusal.Message)
-		}
-	} else if !valid(s) {
-		v.fail("%s is not a valid %s", quote(s), what)
+// pattern checks v as a pattern of a kind of names.
+func (v value) pattern(kind pattern.Kind) {
+	if err := kind.Check(v.node.Value); err != nil && (!v.src.lenient || pattern.Syntax(v.node.Value) != nil) {
+		v.fail("%v", err)
 	}
 }
 

@@ -2,10 +2,12 @@ package plan
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -41,15 +43,21 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 			src.fail(doc.line, "spec.repositories", "brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns", total, maxPatterns)
 			break
 		}
-		for _, pattern := range p.Repositories {
-			if first := cmp.Or(patterns[everything], patterns[pattern]); first != "" {
+		for _, text := range p.Repositories {
+			warn := func(what string) {
 				warnings = append(warnings, Warning{File: name, Line: doc.line, Key: "spec.repositories",
-					Text: "policy " + p.Name + ": " + pattern + " has no effect, because the earlier policy " + first + " already matches it"})
+					Text: "policy " + p.Name + ": " + text + " " + what})
+			}
+			if first := cmp.Or(patterns[everything], patterns[text]); first != "" {
+				warn("has no effect, because the earlier policy " + first + " already matches it")
+			}
+			if host, _, nested := strings.Cut(text, "/"); nested && strings.Contains(host, ".") && !isPattern(host) {
+				warn("matches only repositories whose name begins with " + host + "; if that is the host of the registry, remove it")
 			}
 		}
-		for _, pattern := range p.Repositories {
-			if patterns[pattern] == "" {
-				patterns[pattern] = p.Name
+		for _, text := range p.Repositories {
+			if patterns[text] == "" {
+				patterns[text] = p.Name
 			}
 		}
 		policies = append(policies, p)
@@ -72,7 +80,7 @@ func (v value) policy() *catalogv1.Policy {
 	}
 	if r, found := o.need("repositories", "write patterns such as ['prod/**']"); found {
 		for _, item := range r.texts(maxEntries, "write patterns such as ['prod/**']") {
-			item.pattern(true, nil, "")
+			item.pattern(pattern.Repositories)
 			p.Repositories = append(p.Repositories, item.node.Value)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -124,12 +125,14 @@ func (v value) ref(version string) string {
 		}
 	}
 	repository, tag, _ := cutTag(name)
-	refusal := (*catalog.Refusal)(nil)
+	refusal, wrong := (*catalog.Refusal)(nil), pattern.Repositories.Check(repository)
 	switch {
 	case IsPattern(repository) && pinned:
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
-	case IsPattern(repository) && errors.As(catalog.ValidatePattern(repository), &refusal):
-		v.fail("%s; in a pattern, * matches one part of a name and ** any number", refusal.Message)
+	case IsPattern(repository) && pattern.Syntax(repository) != nil:
+		v.fail("%v; in a pattern, * matches one part of a name and ** any number", pattern.Syntax(repository))
+	case IsPattern(repository) && wrong != nil:
+		v.fail("%v", wrong)
 	case IsPattern(repository) && !validTag(tag):
 		v.fail("%s is not a valid tag; patterns are for repositories only", quote(tag))
 	case !IsPattern(repository) && errors.As(catalog.Ref{Repository: repository, Tag: tag}.Validate(), &refusal):

@@ -31,6 +31,7 @@ type source struct {
 	name     string
 	text     []byte
 	problems []problem
+	lenient  bool // patterns that nothing can match are no errors
 }
 
 type problem struct {

@@ -114,6 +114,8 @@ type Member struct {
 	RegistryOpen bool `json:"registryOpen,omitempty"`
 	// RegistryOpenSince is since when that is known; absent if it is not known.
 	RegistryOpenSince *time.Time `json:"registryOpenSince,omitempty"`
+	// Faults describe settings that can't do what their author meant, with one on each line.
+	Faults string `json:"faults,omitempty"`
 	// Mode is "shadow" if the site changes its registry only for the rules of Harbor in TakenOver, such as
 	// "to-gd, to-gx"; else it is empty.
 	Mode      string `json:"mode,omitempty"`
@@ -404,6 +406,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Mend: m.GetTrouble().GetMend(), Error: m.GetTrouble().GetError(),
 				Platforms: strings.Join(m.GetPlatforms(), ", "), RegistryOpen: m.GetRegistryOpen(),
 				RegistryOpenSince: moment(m.GetRegistryOpenSince()),
+				Faults:            strings.Join(m.GetFaults(), "\n"),
 				ExistingSince:     moment(m.GetExistingSince()),
 				Since:             moment(m.GetSince()),
 				CertificateRenews: m.GetCertificateRenews(),

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// maxOpen is how many sites with an open registry are named.
+// maxOpen is how many sites a warning names.
 const maxOpen = 5
 
 // openRegistries warns of registries to which everybody can push.
@@ -21,9 +21,14 @@ func (t Tree) openRegistries(s Style) string {
 	if len(sites) == 0 {
 		return ""
 	}
+	return s.paint(yellow, "Everybody can push to the registry of "+firstSites(sites)+"; set registry.auth in the configuration there") + "\n"
+}
+
+// firstSites names the first sites of a list, and counts the others.
+func firstSites(sites []string) string {
 	names := strings.Join(sites[:min(len(sites), maxOpen)], ", ")
 	if more := len(sites) - maxOpen; more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
-	return s.paint(yellow, "Everybody can push to the registry of "+names+"; set registry.auth in the configuration there") + "\n"
+	return names
 }

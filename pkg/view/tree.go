@@ -36,7 +36,7 @@ func (t Tree) Text(s Style) string { return Picture{Tree: t}.Text(s) }
 func (p Picture) Text(s Style) string {
 	return p.table(s) + p.todos().text(s, maxTodos) + "\n" +
 		p.Summary() + "\n" + unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
-		p.existing() + p.openRegistries(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
+		p.existing() + p.openRegistries(s) + p.faults(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
 }
 
 // todos returns what to do about unhealthy sites.

@@ -64,6 +64,7 @@ const zh = {
   "content-invalid": ["镜像本身有误", "重新构建镜像，并在总部推送"],
   "no-root": ["该组目前没有根，无法记录", "启动组内停止的成员"],
   "refused-by-root": ["该组的根拒绝此站点", "在该站点运行 fanoutctl doctor"],
+  "policy-faulty": ["本应适用于该仓库的策略有错误，因此推送在等待", "在总部运行 fanoutctl doctor，改正它指出的策略后重新应用"],
   "refused-by-catalog": ["目录拒绝了该变更", "运行 fanoutctl where，查看与之冲突的内容"],
   "raft-log": ["代理无法写入 raft 日志，因此其目录已过时", "检查代理的磁盘"],
   "referrers-left-out": ["该镜像的部分签名或其他引用者无法传送", "以正确的形式重新推送它们"],

@@ -178,6 +178,7 @@ export const failures = [
   ["%s is not allowed to %s in group %s: this needs the role %s; 'fanoutctl access list' shows who has it", "{0} 无权在组 {2} 中执行 {1}：需要角色 {3}；fanoutctl access list 列出谁有此角色"],
   ["%s is not allowed to %s for all repositories: this needs the role %s; 'fanoutctl access list' shows who has it", "{0} 无权对所有仓库执行 {1}：需要角色 {2}；fanoutctl access list 列出谁有此角色"],
   ["%s is not allowed to %s for repository %s: this needs the role %s; 'fanoutctl access list' shows who has it", "{0} 无权对仓库 {2} 执行 {1}：需要角色 {3}；fanoutctl access list 列出谁有此角色"],
+  ["%s is not allowed to administer: the access table has grants but no bindings, so only %s and users of an agent's own machine may; one of them gives roles with 'fanoutctl access apply'", "{0} 无权管理：权限表只有 grants 而没有 bindings，因此只有 {1} 和代理所在机器的用户可以管理；请其中一人用 fanoutctl access apply 授予角色"],
   ["%s is not allowed to %s: until roles apply, people who log in with OIDC can only view; an administrator gives roles with 'fanoutctl access apply'", "{0} 无权执行 {1}：在设置角色之前，通过 OIDC 登录的人只能查看；管理员用 fanoutctl access apply 授予角色"],
   ["%s started this rollout, so another person has to approve it", "此次分批发布由 {0} 启动，因此须由另一人批准"],
   ["%s started this rollout as %s, so another person has to approve it", "此次分批发布由 {0} 以 {1} 的名义启动，因此须由另一人批准"],

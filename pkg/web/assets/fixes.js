@@ -97,6 +97,7 @@ export const fixes = [
   ["set trust.key at headquarters, and upgrade all agents between it and %s", "在总部设置 trust.key，并升级总部与 {0} 之间的所有代理"],
   ["if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", "如果这是正确的总部，请在 {0} 的代理上运行 fanoutctl epoch accept；见 docs/operations.md"],
   // decisions
+  ["correct the policy that fanoutctl doctor names at headquarters, and apply it again", "在总部运行 fanoutctl doctor，改正它指出的策略后重新应用"],
   ["run fanoutctl where %s to see what it conflicts with", "运行 fanoutctl where {0}，查看与之冲突的内容"],
   ["run fanoutctl unpublish %s to delete it everywhere", "运行 fanoutctl unpublish {0}，在各处删除它"],
   ["set drift to repair in the configuration of all agents of %s, and restart them", "在 {0} 所有代理的配置中把 drift 设为 repair，并重启它们"],

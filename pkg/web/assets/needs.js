@@ -57,13 +57,14 @@ function failing(groups, sites, conflicts, deletions) {
   });
 }
 
-// settings has rows for certificates that end, for what is open to everybody, and for images from before fanout. access
-// says since when no roles apply; undefined: they do.
+// settings has rows for faults, for certificates that end, for what is open to everybody, and for images from before
+// fanout. access says since when no roles apply; undefined: they do.
 function settings(sites, now, access) {
   const ending = sites.filter((m) => m.certificateExpires && !m.certificateRenews && moment(m.certificateExpires) > now && moment(m.certificateExpires) - now < certificateSoon);
   const open = sites.filter((m) => m.registryOpen), ends = first(ending.map((m) => m.certificateExpires));
-  const before = sites.filter((m) => m.existingImages > 0);
+  const before = sites.filter((m) => m.existingImages > 0), faulty = sites.filter((m) => m.faults);
   return [
+    faulty.length > 0 ? { state: "waiting", about: faulty.map(siteLink), why: t("needs.faults"), command: "fanoutctl tree" } : null,
     ending.length > 0 ? { state: "waiting", about: ending.map(siteLink), since: new Date(moment(ends).getTime() - certificateSoon).toISOString(), why: t("needs.certificate", stamp(ends)), command: `fanoutctl ca issue --ca-dir DIR --out DIR --group ${ending[0].group} --site ${ending[0].site}` } : null,
     open.length > 0 ? { state: "waiting", about: open.map(siteLink), since: first(open.map((m) => m.registryOpenSince)), why: t("needs.open"), fix: "registry: {auth: {htpasswd: FILE}}", command: "fanoutctl doctor" } : null,
     access ? { state: "waiting", about: [t("needs.everybody")], since: access.since, why: t("needs.access"), command: "fanoutctl access apply -f FILE" } : null,

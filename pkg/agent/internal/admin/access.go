@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -43,7 +44,15 @@ func (s *Server) setAccess(
 	ctx context.Context, req *adminv1.SetAccessRequest, actor string,
 ) (*adminv1.SetAccessResponse, error) {
 	next := req.GetAccess()
+	if found := faults.Patterns(next, s.Parts.Config.Group); len(found) > 0 {
+		return nil, status.Error(codes.InvalidArgument, faults.Join(found))
+	}
 	if !req.GetForce() {
+		if now := s.Parts.Node.Catalog().Access(); faults.GrantsOnly(next) != nil && !access.Open(now) {
+			return nil, status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
+				"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
+				"shows, or use --force", words.Count(len(now.GetBindings()), "binding"))
+		}
 		person := access.Person{Name: actor}
 		if c, ok := guard.From(ctx); ok {
 			person = c.Person

@@ -12,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
@@ -31,7 +32,7 @@ func (s *Server) listExisting(
 	}
 	patterns := req.GetRepositories()
 	for _, p := range patterns {
-		if err := catalog.ValidatePattern(p); err != nil {
+		if err := pattern.Repositories.Check(p); err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -40,6 +41,10 @@ func (s *Server) setPolicies(
 		set, err := newPolicies(req, s.Parts.Node.Catalog().Policies())
 		if err != nil {
 			return nil, err
+		}
+		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.PolicyFaults())
+		if len(found) > 0 {
+			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}
 		err = s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
 		if errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(tries)) {

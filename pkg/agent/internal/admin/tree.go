@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -127,12 +128,12 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 	if err != nil {
 		return err
 	}
-	pattern := cmp.Or(req.GetRepository(), "**")
-	if err := catalog.ValidatePattern(pattern); err != nil {
+	wanted := cmp.Or(req.GetRepository(), "**")
+	if err := pattern.Repositories.Check(wanted); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	show := func() error {
-		for _, image := range s.Parts.Overview.Images(pattern, req.GetAll(), s.Parts.Source.ClosureSize) {
+		for _, image := range s.Parts.Overview.Images(wanted, req.GetAll(), s.Parts.Source.ClosureSize) {
 			if err := stream.Send(image); err != nil {
 				return err
 			}
@@ -143,8 +144,8 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		return show()
 	}
 	err = streamAtRoot(s, actor, readCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
-		if registry.ValidRepository(pattern) { // a person asks for this one
-			s.Parts.Overview.FindPushes(stream.Context(), pattern)
+		if registry.ValidRepository(wanted) { // a person asks for this one
+			s.Parts.Overview.FindPushes(stream.Context(), wanted)
 		}
 		return show()
 	})

@@ -46,6 +46,21 @@ func (e *IncompleteError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
 
+// PolicyError means that a ref may not change, because a policy that seems to be meant for it has a fault.
+type PolicyError struct {
+	Ref   catalog.Ref
+	Fault string
+}
+
+func (e *PolicyError) Error() string {
+	return fmt.Sprintf("repository %s waits until a policy is corrected: %s", e.Ref.Repository, e.Fault)
+}
+
+// GRPCStatus returns the answer to a client that asked to publish or promote the ref.
+func (e *PolicyError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
 // PlatformsRefusedError means that the registry rejects an index without the platforms that this site does not
 // subscribe to.
 type PlatformsRefusedError struct{ Err error }

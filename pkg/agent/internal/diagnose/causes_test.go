@@ -91,6 +91,7 @@ func problems(t *testing.T) map[string]error {
 		"record-altered":         fmt.Errorf("%w: release 1 of 2 names other groups", trust.ErrForged),
 		"record-unsigned":        trust.ErrUnsigned,
 		"no-root":                fmt.Errorf("publishing: %w", tree.ErrNoRoot),
+		"policy-faulty":          &causes.PolicyError{Ref: catalog.Ref{Repository: "team/app"}, Fault: "policy team never applies"},
 		"refused-by-catalog":     &catalog.Refusal{Kind: catalog.ErrInvalid, Message: "it is stale"},
 		"referrers-left-out":     &causes.LeftOutError{Reasons: []error{fmt.Errorf("referrer sha256:1: %w", registry.ErrInvalid)}, Surplus: 4},
 		"keeps-changing":         fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, "sha256:1"),

@@ -128,7 +128,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		checks = append(checks, d.checkAllowed())
 	}
-	return append(checks, d.CheckWebhooksBelow()...)
+	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))
 }
 
 // inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.

@@ -4,10 +4,11 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"os"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -37,6 +38,15 @@ func (d *Doctor) checkConfig() []Check {
 	}
 	if len(checks) == 0 {
 		checks = append(checks, ok(name, "the agent runs with what the file says"))
+	}
+	return checks
+}
+
+// withFaults adds a failed check for each fault, and removes the successful checks of the same name.
+func (d *Doctor) withFaults(checks []Check) []Check {
+	for _, f := range d.Faults() {
+		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == f.Of && c.State == CheckOK })
+		checks = append(checks, Fail(f.Of, f.Text, f.Fix))
 	}
 	return checks
 }
@@ -81,7 +91,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 // checkCertificate checks the first certificate in a file. If the file has several authorities, it checks the one that is
 // valid for longest.
 func checkCertificate(name, file string, now time.Time) Check {
-	content, err := os.ReadFile(file)
+	content, err := bounded.ReadFile(file)
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file)
 	}

@@ -2,8 +2,8 @@ package local
 
 import (
 	"fmt"
-	"os"
 
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/plan"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -15,11 +15,11 @@ func LoadInitialAccess(cfg *config.Config) (*catalogv1.Access, error) {
 	if file == "" {
 		return nil, nil
 	}
-	data, err := os.ReadFile(file)
+	data, err := bounded.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("access.initial: %w", err)
 	}
-	table, err := plan.ParseAccess(file, data)
+	table, err := plan.ParseInitialAccess(file, data)
 	if err != nil {
 		return nil, fmt.Errorf("access.initial: %w", err)
 	}

@@ -16,6 +16,7 @@ import (
 func (s *Site) NeedsRestart(cfg *config.Config) bool {
 	now, next := *s.Config, *cfg
 	now.Limits.Download, now.Limits.Upload = next.Limits.Download, next.Limits.Upload
+	now.Faults = next.Faults
 	return !reflect.DeepEqual(now, next)
 }
 

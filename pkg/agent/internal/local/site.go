@@ -65,6 +65,8 @@ type Site struct {
 
 	TagTime Average // how long the registry takes for one tag
 
+	faults knownFaults
+
 	RegistryOpenSince time.Time // everybody can push to the embedded registry; zero: nobody can without a login
 
 	RegistryChanged work.Nudge // this site changed the registry, so the marker must be raised

@@ -123,6 +123,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
 	}
+	m.Faults = h.GetFaults()
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()
 	}

@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -63,6 +64,9 @@ func (pl *Planner) Items(
 		}
 		if !local.Publishable(settings.GetPublish(), target) {
 			return nil, nil, overview.NotPublishable(target)
+		}
+		if fault := pl.PolicyFaults().StopsPromotion(target.Repository); fault != "" {
+			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
 		}
 		out = append(out, it)
 	}

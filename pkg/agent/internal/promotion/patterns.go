@@ -14,6 +14,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -46,12 +47,12 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 			out = append(out, text)
 			continue
 		}
-		pattern, tag := text[:colon], text[colon+1:]
-		if err := catalog.ValidatePattern(pattern); err != nil {
+		wanted, tag := text[:colon], text[colon+1:]
+		if err := pattern.Repositories.Check(wanted); err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 		added, unread := unknown()
-		found, without := pl.matching(pattern, tag, added)
+		found, without := pl.matching(wanted, tag, added)
 		all := len(found) + len(without)
 		found, without = slices.DeleteFunc(found, isOwn), slices.DeleteFunc(without, isOwn)
 		pushed, missed := pl.pushed(ctx, without, user)

@@ -68,6 +68,12 @@ func (p *Publisher) Propose(
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
+	if fault := p.PolicyFaults().StopsPush(ref.Repository); fault != "" && catalog.SignedDigest(ref.Tag) == "" {
+		// New referrers of an image that all groups have move no tag.
+		if held, _ := p.Node.Catalog().Get(ref); catalog.TagDigest(held) != push.GetTarget().GetDigest() {
+			return nil, &causes.PolicyError{Ref: ref, Fault: fault}
+		}
+	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}
 	rec, _, err := p.proposeRecord(ctx, "publishing", ref, change, actor)
 	return rec, err

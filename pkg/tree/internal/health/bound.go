@@ -252,6 +252,10 @@ func withShortTexts(m proto.Message) proto.Message {
 	case *treev1.SiteHealth:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
 		m.RegistryNames, m.Platforms = nil, nil // only displayed
+		if len(m.Faults) > 0 {
+			m.Faults = m.Faults[:1]
+			texts = append(texts, &m.Faults[0])
+		}
 	case *treev1.GroupHealth:
 		texts = append(texts, &m.Reason)
 		m.Parents, m.FallbackParents = nil, nil // likewise

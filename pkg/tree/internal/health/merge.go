@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -300,6 +301,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
 		}
 		shortenTrouble(h.GetTrouble())
+		shortenFaults(h)
 	}
 	for _, p := range u.GetPending() {
 		if p == nil || p.GetSite() == "" || !message.ValidText(p.GetSite(), p.GetRepository(), p.GetTag(),
@@ -331,6 +333,21 @@ func shortenTrouble(t *treev1.Trouble) {
 	}
 }
 
+// maxFaults is the largest number of faults that are kept of one site. Its doctor lists more.
+const maxFaults = 8
+
+// shortenFaults shortens the faults of a site. It does not write to a short list, which may be shared.
+func shortenFaults(h *treev1.SiteHealth) {
+	long := func(text string) bool { return len(text) > message.MaxReason || !utf8.ValidString(text) }
+	if len(h.Faults) <= maxFaults && !slices.ContainsFunc(h.Faults, long) {
+		return
+	}
+	h.Faults = slices.Clone(h.Faults[:min(len(h.Faults), maxFaults)])
+	for i, text := range h.Faults {
+		h.Faults[i] = message.Shorten(strings.ToValidUTF8(text, "?"))
+	}
+}
+
 // Report stores this site's own report. pending must have everything that is pending; the refs with the
 // lowest revisions are kept.
 func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
@@ -339,6 +356,7 @@ func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*tree
 	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	shortenTrouble(h.Trouble)
+	shortenFaults(h)
 	h.PendingTotal, h.PendingAccepted, h.PendingHeld, h.PendingFrom = uint64(len(pending)), 0, 0, 0
 	for _, p := range pending {
 		switch p.GetState() {

@@ -982,6 +982,8 @@ type TreeMember struct {
 	RegistryOpen bool `protobuf:"varint,33,opt,name=registry_open,json=registryOpen,proto3" json:"registry_open,omitempty"`
 	// registry_open_since is since when that is known. Absent if registry_open is not set, or if not known.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,36,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
+	// faults describe settings that can't do what their author meant, each with its fix.
+	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
 	// shadow is set if the site is in shadow mode.
 	Shadow *v11.Shadow `protobuf:"bytes,34,opt,name=shadow,proto3" json:"shadow,omitempty"`
 	// registry_names map repositories to other names in the site's registry. The first match applies.
@@ -1186,6 +1188,13 @@ func (x *TreeMember) GetRegistryOpen() bool {
 func (x *TreeMember) GetRegistryOpenSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RegistryOpenSince
+	}
+	return nil
+}
+
+func (x *TreeMember) GetFaults() []string {
+	if x != nil {
+		return x.Faults
 	}
 	return nil
 }
@@ -9638,7 +9647,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aanswers\x18\x19 \x01(\bR\aanswers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdb\b\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf3\b\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -9668,7 +9677,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\atrouble\x18\x1f \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\x12\x1c\n" +
 	"\tplatforms\x18  \x03(\tR\tplatforms\x12#\n" +
 	"\rregistry_open\x18! \x01(\bR\fregistryOpen\x12J\n" +
-	"\x13registry_open_since\x18$ \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12.\n" +
+	"\x13registry_open_since\x18$ \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12\x16\n" +
+	"\x06faults\x18x \x03(\tR\x06faults\x12.\n" +
 	"\x06shadow\x18\" \x01(\v2\x16.fanout.tree.v1.ShadowR\x06shadow\x12C\n" +
 	"\x0eregistry_names\x18# \x03(\v2\x1c.fanout.tree.v1.RegistryNameR\rregistryNames\x120\n" +
 	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"R\n" +

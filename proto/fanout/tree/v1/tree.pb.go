@@ -2055,6 +2055,9 @@ type SiteHealth struct {
 	// registry_open_since is when the site's agent first started with an open registry. Absent: the registry is not
 	// open, or an older agent does not report it.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,54,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
+	// faults describe settings that can't do what their author meant, each with its fix: those in the site's
+	// configuration and, at headquarters, in policies, plans and the access table. The list may be shortened.
+	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
 	// unlisted_below is set if the site leaves more refs as they are than it reports: those with a lower revision
 	// than this may be missing from the list of pending refs though their state is accepted or held. 0: all are
 	// listed.
@@ -2353,6 +2356,13 @@ func (x *SiteHealth) GetRegistryOpen() bool {
 func (x *SiteHealth) GetRegistryOpenSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RegistryOpenSince
+	}
+	return nil
+}
+
+func (x *SiteHealth) GetFaults() []string {
+	if x != nil {
+		return x.Faults
 	}
 	return nil
 }
@@ -4226,7 +4236,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe0\r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf8\r\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4268,7 +4278,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tplatforms\x183 \x03(\tR\tplatforms\x120\n" +
 	"\x14webhook_refusal_kind\x184 \x01(\tR\x12webhookRefusalKind\x12#\n" +
 	"\rregistry_open\x185 \x01(\bR\fregistryOpen\x12J\n" +
-	"\x13registry_open_since\x186 \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12%\n" +
+	"\x13registry_open_since\x186 \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12\x16\n" +
+	"\x06faults\x18x \x03(\tR\x06faults\x12%\n" +
 	"\x0eunlisted_below\x18< \x01(\x04R\runlistedBelow\x12.\n" +
 	"\x06shadow\x18= \x01(\v2\x16.fanout.tree.v1.ShadowR\x06shadow\x12;\n" +
 	"\vstate_since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\n" +

@@ -1,0 +1,52 @@
+package agent
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+)
+
+// repeatFaults is how often the log repeats a fault.
+const repeatFaults = time.Hour
+
+// watchFaults logs each fault until it is corrected, and then retries the pushes that waited for that. It ends
+// with ctx.
+func (a *Agent) watchFaults(ctx context.Context) {
+	var known []faults.Fault
+	for logged := time.Now(); ; {
+		now, again := a.Faults(), time.Since(logged) >= repeatFaults
+		for _, f := range now {
+			if again || !slices.Contains(known, f) {
+				a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)
+				logged = time.Now()
+			}
+		}
+		corrected := slices.DeleteFunc(known, func(f faults.Fault) bool { return slices.Contains(now, f) })
+		for _, f := range corrected {
+			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
+		}
+		if len(corrected) > 0 {
+			waiting := map[string]*treev1.PendingRef{}
+			a.publisher.Unpublished.AddTo(waiting)
+			for _, p := range waiting {
+				a.Queue.Add(work.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
+			}
+		}
+		if known = now; !work.Sleep(ctx, time.Second) {
+			return
+		}
+	}
+}
+
+// faultTexts returns the faults for the report of this site.
+func (a *Agent) faultTexts() (out []string) {
+	for _, f := range a.Faults() {
+		out = append(out, f.Text)
+	}
+	return out
+}

@@ -1,0 +1,34 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+)
+
+// maxFaults is how many faults the tree lists.
+const maxFaults = 10
+
+// faults lists the settings that can't do what their author meant. A fault that several sites report is listed once.
+func (t Tree) faults(s Style) string {
+	var texts []string
+	sites := map[string][]string{}
+	for _, g := range t.Groups {
+		for _, m := range g.Members {
+			for line := range strings.Lines(m.Faults) {
+				text := Clean(strings.TrimSuffix(line, "\n"))
+				if sites[text] == nil {
+					texts = append(texts, text)
+				}
+				sites[text] = append(sites[text], Clean(m.Site))
+			}
+		}
+	}
+	var b strings.Builder
+	for _, text := range texts[:min(len(texts), maxFaults)] {
+		b.WriteString(s.paint(yellow, "Fault at "+firstSites(sites[text])+": "+text) + "\n")
+	}
+	if more := len(texts) - maxFaults; more > 0 {
+		fmt.Fprintf(&b, "fanoutctl tree -o json lists %d more faults\n", more)
+	}
+	return b.String()
+}
