@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +15,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -29,6 +27,7 @@ func (a *Agent) reportHealth(ctx context.Context) {
 	defer tick.Stop()
 	state, since := "", local.Now()
 	for {
+		began := time.Now()
 		starting, received := a.starting(), a.Progress.Covers() // before the refs that they are about
 		pending, revision := a.Progress.Snapshot()
 		a.publisher.Unpublished.AddTo(pending)
@@ -37,19 +36,13 @@ func (a *Agent) reportHealth(ctx context.Context) {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
 		}
-		for _, state := range []string{"accepted", "held", publish.StateUnpublished} {
-			below := limitState(pending, state)
-			if state != publish.StateUnpublished {
-				health.UnlistedBelow = max(health.GetUnlistedBelow(), below)
-			}
-		}
 		if health.GetState() != state {
 			state, since = health.GetState(), local.Now()
 		}
 		health.StateSince = since
 		a.addBlobs(pending)
 		a.Node.Report(health, pending)
-		if !work.Sleep(ctx, reportEvery) {
+		if !work.Sleep(ctx, max(reportEvery, 4*time.Since(began))) { // very many refs take time
 			return
 		}
 		select {
@@ -59,28 +52,6 @@ func (a *Agent) reportHealth(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
-}
-
-// limitState removes refs in one state beyond a limit, so that they leave space for what is still to deliver. It keeps
-// the newest, and returns the revision below which some are missing; 0: none is.
-func limitState(pending map[string]*treev1.PendingRef, state string) uint64 {
-	var ids []string
-	for id, p := range pending {
-		if p.GetState() == state {
-			ids = append(ids, id)
-		}
-	}
-	if len(ids) <= rollout.MaxAccepted {
-		return 0
-	}
-	slices.SortFunc(ids, func(x, y string) int {
-		return cmp.Or(cmp.Compare(pending[y].GetRevision(), pending[x].GetRevision()), strings.Compare(x, y))
-	})
-	newest := pending[ids[rollout.MaxAccepted]].GetRevision()
-	for _, id := range ids[rollout.MaxAccepted:] {
-		delete(pending, id)
-	}
-	return newest + 1
 }
 
 // addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.

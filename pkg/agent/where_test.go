@@ -2,14 +2,11 @@ package agent
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
 // TestWhere_OnlyWhatWasReported: a revision that a site reports stands for a digest only if the site has the same
@@ -52,26 +49,5 @@ func TestWhere_OnlyWhatWasReported(t *testing.T) {
 		if s.GetState() != c.state || s.GetDigest() != want || !strings.Contains(s.GetReason(), c.why) {
 			t.Errorf("%s: %v", c.name, s)
 		}
-	}
-}
-
-// TestLimitState: a site reports only the newest refs that it leaves unchanged, and the revision below
-// which some may be missing.
-func TestLimitState(t *testing.T) {
-	t.Parallel()
-	pending := map[string]*treev1.PendingRef{"other:1": {State: "failed", Revision: 1}}
-	add := func(n int) {
-		for i := range n {
-			pending[fmt.Sprintf("app/%d:1", i)] = &treev1.PendingRef{State: "held", Revision: uint64(i + 1)}
-		}
-	}
-	add(rollout.MaxAccepted)
-	if below := limitState(pending, "held"); below != 0 || len(pending) != rollout.MaxAccepted+1 {
-		t.Errorf("%d listed, below %d some are not", len(pending), below)
-	}
-	add(rollout.MaxAccepted + 5)
-	if below := limitState(pending, "held"); below != 6 || len(pending) != rollout.MaxAccepted+1 ||
-		pending["app/4:1"] != nil || pending["app/5:1"] == nil {
-		t.Errorf("%d listed, below %d some are not", len(pending), below)
 	}
 }

@@ -24,13 +24,14 @@ type HealthView struct {
 	Groups []*treev1.GroupHealth
 	// Sites by group, then name.
 	Sites   []*treev1.SiteHealth
-	pending map[string]map[string]*treev1.PendingRef
+	pending health.Pending
+	records *catalog.Snapshot
 }
 
 // Pending returns a ref if it is pending at a site, else nil. Only the refs for which the view was made are
-// known.
+// known. Of a site with very many pending refs, the state may be known without the details.
 func (v HealthView) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
-	return v.pending[site][ref.String()]
+	return v.pending.Get(site, ref, v.records)
 }
 
 // Group returns the health of a group; nil if it is not known.
@@ -64,7 +65,7 @@ func (n *Node) Report(site *treev1.SiteHealth, pending map[string]*treev1.Pendin
 	h.Site, h.Group, h.FabricAddress, h.Version, h.Incarnation = n.cfg.Site, n.cfg.Group, n.cfg.FabricAdvertise,
 		n.cfg.Version, n.cfg.Incarnation
 	h.RegistryType, h.LastContact = n.cfg.RegistryType, nil
-	n.own.Report(n.self, h, pending)
+	n.own.Report(n.self, h, pending, n.Catalog())
 	n.own.NoteContact(n.self)
 }
 
@@ -77,7 +78,8 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	}
 	v := HealthView{AsOf: time.Now()}
 	v.Groups, v.Sites, v.pending = t.Read(refs)
-	snap := n.Catalog()
+	snap := n.Catalog() // after the reports, so that it has the records that they are about
+	v.records = snap
 	groups, sites := map[string]bool{}, map[string]bool{}
 	for _, g := range v.Groups {
 		groups[g.Group] = true
@@ -115,13 +117,31 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	return v
 }
 
-// PendingAt returns the refs that are known to be pending at a site, ordered by ref. Read only.
-func (n *Node) PendingAt(site string) []*treev1.PendingRef {
-	t := n.own
-	if l := n.leadership.Load(); l != nil {
-		t = l.table
+// PendingAt returns the pending refs that a site lists, ordered by ref. There may be more: see PendingRefsAt.
+// Read only.
+func (n *Node) PendingAt(site string) []*treev1.PendingRef { return n.healthTable().PendingRefs(site) }
+
+// PendingRefsAt returns at most limit refs that are pending at a site. Those that the site lists come first.
+func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
+	t, listed := n.healthTable(), map[catalog.Ref]bool{}
+	for _, p := range t.PendingRefs(site) {
+		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+		refs, listed[ref] = append(refs, ref), true
 	}
-	return t.PendingRefs(site)
+	for _, ref := range t.IndexedRefs(site, n.Catalog(), limit) {
+		if !listed[ref] {
+			refs = append(refs, ref)
+		}
+	}
+	return refs[:min(len(refs), limit)]
+}
+
+// healthTable returns the table of the subtree at a root, and else that of this site.
+func (n *Node) healthTable() *health.Table {
+	if l := n.leadership.Load(); l != nil {
+		return l.table
+	}
+	return n.own
 }
 
 // WatchHealth returns a channel that receives after each change of health, and a function that stops the

@@ -2,6 +2,8 @@ package admin
 
 import (
 	"cmp"
+	"math"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -9,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
@@ -79,44 +80,61 @@ func (s *Server) Pending(
 	}
 	return forward.Watch(s.root(), actor, rootCall{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
 		func(string) error {
-			p := s.Parts.PendingAt(req.GetSite())
-			if p == nil {
-				return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
-					req.GetSite())
+			limit := maxPendingShown
+			if req.GetAll() && !req.GetWatch() {
+				limit = math.MaxInt
 			}
-			return stream.Send(p)
+			for refs := s.Parts.pendingRefs(req.GetSite(), limit); ; {
+				n := min(len(refs), maxPendingShown)
+				p := s.Parts.describePending(req.GetSite(), refs[:n])
+				if p == nil {
+					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
+						req.GetSite())
+				}
+				if err := stream.Send(p); err != nil || n == len(refs) {
+					return err
+				}
+				refs = refs[n:]
+			}
 		})
 }
 
-// PendingAt returns the refs that a site does not show as it should, or nil if the site is not known.
+// PendingAt returns refs that a site does not show as it should, or nil if the site is not known.
 func (p *Parts) PendingAt(site string) *adminv1.PendingResponse {
-	var refs []catalog.Ref
-	pending := p.Node.PendingAt(site)
-	byRef := map[catalog.Ref]*treev1.PendingRef{}
-	for _, p := range pending[:min(len(pending), maxPendingShown)] {
-		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		refs, byRef[ref] = append(refs, ref), p
-	}
+	return p.describePending(site, p.pendingRefs(site, maxPendingShown))
+}
+
+// pendingRefs returns at most limit refs that are pending at a site, sorted.
+func (p *Parts) pendingRefs(site string, limit int) []catalog.Ref {
+	refs := p.Node.PendingRefsAt(site, limit)
+	slices.SortFunc(refs, func(x, y catalog.Ref) int {
+		return cmp.Or(cmp.Compare(x.Repository, y.Repository), cmp.Compare(x.Tag, y.Tag))
+	})
+	return refs
+}
+
+// describePending returns those of some refs that are still pending at a site, or nil if the site is not known.
+func (p *Parts) describePending(site string, refs []catalog.Ref) *adminv1.PendingResponse {
 	view := p.Node.Health(refs...)
 	h := overview.FindSite(view, site)
 	if h == nil {
 		return nil
 	}
 	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: local.Now(),
-		RefsTotal: max(h.GetPendingTotal(), uint64(len(pending)))}
+		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
 	for _, ref := range refs {
-		at := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}
+		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
 		switch rec, ok := p.Node.Catalog().Get(ref); {
 		case ok:
 			at = p.Overview.SiteRef(view, h, ref, rec)
-		case tree.Unpublished(byRef[ref]): // a first push has no record yet
-			overview.FillReported(at, byRef[ref])
+		case tree.Unpublished(pending): // a first push has no record yet
+			overview.FillReported(at, pending)
 		default:
 			continue
 		}
-		if s := at.GetState(); s != "delivered" && s != "unsubscribed" || byRef[ref].GetReferrers() {
+		if s := at.GetState(); s != "delivered" && s != "unsubscribed" || pending.GetReferrers() {
 			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
-				Trouble: byRef[ref].GetTrouble()})
+				Trouble: pending.GetTrouble()})
 		}
 	}
 	return out

@@ -105,6 +105,8 @@ func DescribePush(p *treev1.PendingRef) string {
 	case p.GetReferrers():
 		what = fmt.Sprintf("%s has referrers of it, such as a signature, that are not published since %s",
 			p.GetSite(), since)
+	case p.GetDigestUnknown():
+		what = p.GetSite() + " shows an image that is not published"
 	case p.GetDigest() == "":
 		what = fmt.Sprintf("it was deleted at %s by %s, and the deletion is not published", p.GetSite(), since)
 	default:

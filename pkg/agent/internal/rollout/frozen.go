@@ -98,7 +98,8 @@ func (o *observer) keepsImage(r *catalogv1.Rollout, group string) bool {
 func (o *observer) keeps(h *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	p, digest := o.pending(h.GetSite(), ref), it.GetTarget().GetDigest()
-	if p.GetState() != "held" || p.GetPushed() || p.GetDigest() != digest || catalog.UndoneOf(r) == nil {
+	mayShow := p.GetDigest() == digest || p.GetDigestUnknown()
+	if p.GetState() != "held" || p.GetPushed() || !mayShow || catalog.UndoneOf(r) == nil {
 		return false
 	}
 	rec, _ := o.snap.Get(ref)

@@ -20,8 +20,8 @@ const (
 	// failedAttempts is how often a ref must fail in a row at a site before its group counts as failed: a restart of
 	// the registry is no failure.
 	failedAttempts = 5
-	// MaxAccepted bounds the accepted differences and the held refs in the report of a site, so that they leave space
-	// for the refs that are still to deliver. The others are shown as delivered, or as held by a release.
+	// MaxAccepted is the number of held refs that a site lists. A site of an earlier release reports nothing of
+	// the others.
 	MaxAccepted = 200
 )
 
@@ -229,7 +229,7 @@ func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool 
 			}
 			state, _ := o.site(r, g, health, h, ref)
 			known := state == catalog.ObservedDelivered || p.GetState() == "held" && state == catalog.ObservedStaged
-			if !known || shows == it.GetTarget().GetDigest() {
+			if !known || p.GetDigestUnknown() || shows == it.GetTarget().GetDigest() {
 				return false
 			}
 		}
@@ -305,13 +305,14 @@ func (o *observer) site(
 	switch {
 	case p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom():
 		return catalog.ObservedPending, "more refs are pending there than the site lists"
-	case p == nil && h.GetPendingTotal() >= MaxAccepted && o.mayHold(r, g.GetGroup(), h, rec):
+	case p == nil && h.GetIndexSum() == 0 && h.GetPendingTotal() >= MaxAccepted &&
+		o.mayHold(r, g.GetGroup(), h, rec):
 		return catalog.ObservedPending, "more refs are held there than the site lists"
 	case p.GetState() == "accepted" && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
 		return catalog.ObservedPending, "does not know yet that fanout took over " + ref.Repository
 	case p == nil, p.GetState() == "accepted", p.GetReferrers():
 		return catalog.ObservedDelivered, ""
-	case p.GetState() == "held" && p.GetDigest() == catalog.ShownBy(rec, g.GetGroup()):
+	case p.GetState() == "held" && !p.GetDigestUnknown() && p.GetDigest() == catalog.ShownBy(rec, g.GetGroup()):
 		return catalog.ObservedDelivered, "" // what is held is for another wave
 	case unreachable:
 		return catalog.ObservedOffline, unreachableReason(h)
@@ -320,7 +321,7 @@ func (o *observer) site(
 		// rollout.
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
-			ref, shortDigest(p.GetDigest()))
+			ref, shownIn(p))
 	case p.GetState() == "held", p.GetState() == publish.StateUnpublished:
 		return catalog.ObservedStaged, p.GetReason()
 	case p.GetState() == "drifted":
@@ -330,6 +331,14 @@ func (o *observer) site(
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	}
 	return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, cmp.Or(p.GetReason(), p.GetState()))
+}
+
+// shownIn names what the tag of a pending ref shows.
+func shownIn(p *treev1.PendingRef) string {
+	if p.GetDigestUnknown() {
+		return "another image"
+	}
+	return shortDigest(p.GetDigest())
 }
 
 // shortDigest returns enough of a digest to recognise it.

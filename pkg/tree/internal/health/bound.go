@@ -12,9 +12,9 @@ import (
 
 // A group's report to its parent is bounded, however many sites are below it. When a table has too many
 // pending refs, it withholds some from its readers: at the sites with the longest lists, those with the
-// highest revisions, as each site does with its own list. The table keeps them, and reports them again when
-// there is space. pending_total of a site counts all its pending refs; pending_from is the revision from
-// which its list may have gaps.
+// highest revisions. The table keeps them, and reports them again when there is space. pending_total of a site
+// counts all its pending refs; pending_from is the revision from which its list may have gaps. The site's index
+// is never withheld, so only details are lost.
 
 const (
 	// maxReported is the maximum number of pending refs in reports to the parent. A parent that runs the

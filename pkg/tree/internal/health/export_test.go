@@ -1,11 +1,15 @@
 package health
 
 import (
+	"cmp"
+	"iter"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -14,6 +18,24 @@ type Fixture struct {
 	t *Table
 	s *Source
 	c Cursor
+
+	Records Records
+}
+
+// Records is a catalog.
+type Records map[catalog.Ref]*catalogv1.Record
+
+func (r Records) Get(ref catalog.Ref) (*catalogv1.Record, bool) { return r[ref], r[ref] != nil }
+
+func (r Records) Since(revision uint64) iter.Seq[*catalogv1.Record] {
+	all := slices.SortedFunc(maps.Values(r),
+		func(x, y *catalogv1.Record) int { return cmp.Compare(x.Revision, y.Revision) })
+	return slices.Values(slices.DeleteFunc(all, func(x *catalogv1.Record) bool { return x.Revision <= revision }))
+}
+
+// Indexed returns the refs in the index of a site.
+func (t *Fixture) Indexed(site string, limit int) []catalog.Ref {
+	return t.t.IndexedRefs(site, t.Records, limit)
 }
 
 // NewFixture returns a table whose source may report on a group, or on one site of it.
@@ -50,11 +72,11 @@ func (t *Fixture) Source(group string) *Fixture {
 
 // Report stores a report of the table's own site.
 func (t *Fixture) Report(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
-	t.t.Report(t.s, h, pending)
+	t.t.Report(t.s, h, pending, t.Records)
 }
 
 // Again returns the same table with a reader that starts from scratch.
-func (t *Fixture) Again() Fixture { return Fixture{t: t.t, s: t.s} }
+func (t *Fixture) Again() Fixture { return Fixture{t: t.t, s: t.s, Records: t.Records} }
 
 // Merge stores an update of the source.
 func (t *Fixture) Merge(u *treev1.HealthUpdate) (int, error) { return t.t.Merge(t.s, u) }
@@ -89,27 +111,27 @@ func (t *Fixture) Leave(reason string) { t.t.Leave(t.s, reason) }
 type View struct {
 	Groups  []*treev1.GroupHealth
 	Sites   []*treev1.SiteHealth
-	pending map[string]map[string]*treev1.PendingRef
+	pending Pending
+	records Records
 }
 
 // Pending returns a ref if it is pending at a site, else nil.
 func (v View) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
-	return v.pending[site][ref.String()]
+	return v.pending.Get(site, ref, v.records)
 }
 
 // View returns the health of all groups and sites.
 func (t *Fixture) View(refs ...catalog.Ref) (v View) {
 	v.Groups, v.Sites, v.pending = t.t.Read(refs)
+	v.records = t.Records
 	return v
 }
 
 // PendingOf returns the pending refs of a site, by ref.
 func (t *Fixture) PendingOf(site string) map[string]*treev1.PendingRef {
 	out := map[string]*treev1.PendingRef{}
-	for ref, e := range t.t.pending[site] {
-		if !e.gone {
-			out[ref] = e.msg.(*treev1.PendingRef)
-		}
+	for _, p := range t.t.PendingRefs(site) {
+		out[p.GetRepository()+":"+p.GetTag()] = p
 	}
 	return out
 }

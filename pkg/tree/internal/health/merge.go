@@ -24,6 +24,11 @@ func splitRef(ref string) (repository, tag string) {
 	return ref[:i], ref[i+1:]
 }
 
+func refOf(id string) catalog.Ref {
+	repository, tag := splitRef(id)
+	return catalog.Ref{Repository: repository, Tag: tag}
+}
+
 // Merge stores an update from a source. It ignores and counts the entries that the source may not report, and
 // those that exceed the limits of one source. An error means that the update is malformed: the caller must
 // drop the source.
@@ -317,6 +322,11 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
 		}
 		shortenTrouble(p.GetTrouble())
+		for _, r := range p.GetIndex() {
+			if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
+				return message.Errorf("index of site %.80q", p.GetSite())
+			}
+		}
 	}
 	return nil
 }
@@ -346,72 +356,4 @@ func shortenFaults(h *treev1.SiteHealth) {
 	for i, text := range h.Faults {
 		h.Faults[i] = message.Shorten(strings.ToValidUTF8(text, "?"))
 	}
-}
-
-// Report stores this site's own report. pending must have everything that is pending; the refs with the
-// lowest revisions are kept.
-func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
-	h = proto.CloneOf(h)
-	h.Reason = message.Shorten(strings.ToValidUTF8(h.Reason, "?"))
-	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
-	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
-	shortenTrouble(h.Trouble)
-	shortenFaults(h)
-	h.PendingTotal, h.PendingAccepted, h.PendingHeld, h.PendingFrom = uint64(len(pending)), 0, 0, 0
-	for _, p := range pending {
-		switch p.GetState() {
-		case "accepted":
-			h.PendingAccepted++
-		case "held":
-			h.PendingHeld++
-		}
-	}
-	limit := ^uint64(0)
-	if len(pending) > maxPending {
-		limit = lowestRevisions(pending, maxPending)
-		h.PendingFrom = limit
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	before := t.seq
-	for ref, e := range t.pending[s.site] {
-		if p := pending[ref]; !e.gone && (p == nil || p.GetRevision() >= limit) {
-			t.remove(e)
-		}
-	}
-	for ref, p := range pending {
-		if p.GetRevision() >= limit {
-			continue
-		}
-		p = proto.CloneOf(p)
-		p.Site = s.site
-		p.Repository, p.Tag = splitRef(ref)
-		p.Reason = message.Shorten(strings.ToValidUTF8(p.Reason, "?"))
-		p.State, p.Digest = message.Sanitize(p.State), message.Sanitize(p.Digest)
-		if t := p.Trouble; t != nil {
-			t.Cause, t.ExactCause, t.Code = message.Sanitize(t.Cause), message.Sanitize(t.ExactCause),
-				message.Sanitize(t.Code)
-			t.Summary, t.Mend, t.Message = strings.ToValidUTF8(t.Summary, "?"),
-				strings.ToValidUTF8(t.Mend, "?"), strings.ToValidUTF8(t.Message, "?")
-			shortenTrouble(t)
-		}
-		t.set(t.pendingAt(s.site, ref), p, s)
-	}
-	e := t.siteAt(s.site)
-	t.set(e, h, s)
-	if t.seq != before {
-		t.bump(e)
-		t.Changed.Notify()
-	}
-	t.prune()
-}
-
-// lowestRevisions returns the highest revision below which at most limit pending refs are.
-func lowestRevisions(pending map[string]*treev1.PendingRef, limit int) uint64 {
-	revisions := make([]uint64, 0, len(pending))
-	for _, p := range pending {
-		revisions = append(revisions, p.GetRevision())
-	}
-	slices.Sort(revisions)
-	return revisions[limit]
 }

@@ -2,13 +2,10 @@
 // sources, and gives each reader what changed since it last read.
 //
 // A source may report only on its own subtree. What it reported last stays known when its connection breaks.
-// Reports are bounded: see bound.go.
+// Reports are bounded: see list.go and bound.go. Still they have the state of each ref: see index.go.
 package health
 
 import (
-	"cmp"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -23,7 +20,6 @@ import (
 
 // Bounds of health.
 const (
-	maxPending       = 1000      // pending refs of one site
 	maxSourcePending = 200_000   // pending refs that one child may report
 	maxSourceSites   = 20_000    // sites that one child may report
 	maxSourceGroups  = 20_000    // groups, likewise
@@ -121,6 +117,7 @@ type Table struct {
 	groups  map[string]*entry
 	sites   map[string]*entry
 	pending map[string]map[string]*entry
+	indexes map[string]*index // by site; their blocks are also in pending
 	order   *btree.BTreeG[*entry]
 	budget  budget
 	// groupsOf and newest are what the catalog had at the last update.
@@ -131,7 +128,7 @@ type Table struct {
 func NewTable(member func(site string) bool) *Table {
 	return &Table{
 		member: member, items: maxUpdateItems, budget: newBudget(), began: time.Now(),
-		used:   map[string]*usage{},
+		used: map[string]*usage{}, indexes: map[string]*index{},
 		groups: map[string]*entry{}, sites: map[string]*entry{}, pending: map[string]map[string]*entry{},
 		order: btree.NewBTreeGOptions(func(a, b *entry) bool { return a.seq < b.seq },
 			btree.Options{NoLocks: true}),
@@ -166,6 +163,7 @@ func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
 		e.gone = false
 		t.gone--
 	}
+	t.updateIndex(e, msg)
 	e.msg = msg
 	e.resize(proto.Size(msg) + entryBytes)
 	if e.kind != pendingEntry || t.showPending(e, added) {
@@ -217,6 +215,7 @@ func (t *Table) remove(e *entry) {
 	if e.kind == pendingEntry {
 		t.countRemoved(e)
 	}
+	t.updateIndex(e, nil)
 	e.gone, e.msg, e.size = true, nil, 0
 	t.gone++
 	t.bump(e)
@@ -337,8 +336,7 @@ func (t *Table) Diff(c *Cursor) (u *treev1.HealthUpdate, more bool) {
 	for site := range removed {
 		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
 		// where the gaps begin, the reader must conclude nothing from the list.
-		if e := t.sites[site]; more && e.known() &&
-			t.reported(e.msg.(*treev1.SiteHealth)).GetPendingFrom() > 0 {
+		if e := t.sites[site]; more && e.known() && hasGaps(t.reported(e.msg.(*treev1.SiteHealth))) {
 			u.Sites = append(u.Sites, listedBelow(e.msg.(*treev1.SiteHealth), 1))
 		}
 	}
@@ -456,22 +454,6 @@ func (t *Table) KeepSites(group string, member func(site string) bool) {
 		t.prune()
 		t.Changed.Notify()
 	}
-}
-
-// PendingRefs returns the pending refs of a site, ordered by ref.
-func (t *Table) PendingRefs(site string) []*treev1.PendingRef {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var out []*treev1.PendingRef
-	for _, e := range t.pending[site] {
-		if !e.gone {
-			out = append(out, e.msg.(*treev1.PendingRef))
-		}
-	}
-	slices.SortFunc(out, func(a, b *treev1.PendingRef) int {
-		return cmp.Or(strings.Compare(a.Repository, b.Repository), strings.Compare(a.Tag, b.Tag))
-	})
-	return out
 }
 
 // Site returns the health of a site, and whether its source is connected.

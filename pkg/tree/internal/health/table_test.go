@@ -16,6 +16,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// TestHealth_PendingIsBounded: a site lists its oldest and its newest refs, and tells a root that reads no index
+// where the list has gaps.
 func TestHealth_PendingIsBounded(t *testing.T) {
 	table := health.NewFixture("hq/gd", "gd-a", "gd-a")
 	pending := map[string]*treev1.PendingRef{}
@@ -23,15 +25,17 @@ func TestHealth_PendingIsBounded(t *testing.T) {
 		pending[fmt.Sprintf("app:v%d", i)] = &treev1.PendingRef{Revision: uint64(i + 1)}
 	}
 	table.Report(&treev1.SiteHealth{Site: "gd-a", Group: "hq/gd", Revision: 1500}, pending)
-	h := table.View().Sites[0]
-	if h.PendingTotal != 1500 || h.PendingFrom != 1001 || len(table.PendingOf("gd-a")) != 1000 {
+	u, _ := table.Diff()
+	h := u.Sites[0]
+	if h.PendingTotal != 1500 || h.PendingFrom != 1001 || len(table.PendingOf("gd-a")) != 1200 {
 		t.Errorf("total %d, from %d, kept %d", h.PendingTotal, h.PendingFrom, len(table.PendingOf("gd-a")))
 	}
 	for i := range 700 {
 		delete(pending, fmt.Sprintf("app:v%d", i))
 	}
 	table.Report(&treev1.SiteHealth{Site: "gd-a", Group: "hq/gd", Revision: 1500}, pending)
-	h = table.View().Sites[0]
+	u, _ = table.Diff()
+	h = u.Sites[0]
 	if h.PendingTotal != 800 || h.PendingFrom != 0 || len(table.PendingOf("gd-a")) != 800 {
 		t.Errorf("total %d, from %d, kept %d", h.PendingTotal, h.PendingFrom, len(table.PendingOf("gd-a")))
 	}

@@ -1,6 +1,11 @@
 package health
 
 import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -8,14 +13,38 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Read returns the health of all groups and sites in any order, and the given refs by site, where they are
+// Pending has what a table knew of some refs at one moment. It is read only.
+type Pending struct {
+	listed  map[string]map[string]*treev1.PendingRef // by site and ref
+	indexes map[string]*siteIndex                    // by site
+}
+
+// Get returns a ref if it is pending at a site, else nil. records must not be older than p.
+func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
+	listed, x := p.listed[site][ref.String()], p.indexes[site]
+	if listed != nil || x == nil {
+		return listed
+	}
+	rec, ok := records.Get(ref)
+	if !ok {
+		return nil
+	}
+	if found := x.find(rec); found != nil || rec.GetRevision() <= x.health.GetRevision() {
+		return found
+	}
+	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
+	return &treev1.PendingRef{Site: site, Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
+		State: "waiting", Reason: "the site has not received the record yet", Since: rec.GetPublishedAt()}
+}
+
+// Read returns the health of all groups and sites in any order, and where the given refs are
 // pending. It is read only.
 func (t *Table) Read(refs []catalog.Ref) (
-	groups []*treev1.GroupHealth, sites []*treev1.SiteHealth, pending map[string]map[string]*treev1.PendingRef,
+	groups []*treev1.GroupHealth, sites []*treev1.SiteHealth, pending Pending,
 ) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	pending = map[string]map[string]*treev1.PendingRef{}
+	pending = Pending{map[string]map[string]*treev1.PendingRef{}, map[string]*siteIndex{}}
 	for _, e := range t.groups {
 		if e.gone {
 			continue
@@ -31,7 +60,10 @@ func (t *Table) Read(refs []catalog.Ref) (
 		if e.gone {
 			continue
 		}
-		h := e.msg.(*treev1.SiteHealth)
+		if len(refs) > 0 {
+			pending.indexes[e.name] = t.readIndex(e.name)
+		}
+		h := t.withIndex(e.msg.(*treev1.SiteHealth))
 		if at := e.contact(h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
 			h = proto.CloneOf(h)
 			h.LastContact = at
@@ -42,14 +74,58 @@ func (t *Table) Read(refs []catalog.Ref) (
 		key := ref.String()
 		for site, refs := range t.pending {
 			if e := refs[key]; e != nil && !e.gone {
-				if pending[site] == nil {
-					pending[site] = map[string]*treev1.PendingRef{}
+				if pending.listed[site] == nil {
+					pending.listed[site] = map[string]*treev1.PendingRef{}
 				}
-				pending[site][key] = e.msg.(*treev1.PendingRef)
+				pending.listed[site][key] = e.msg.(*treev1.PendingRef)
 			}
 		}
 	}
 	return groups, sites, pending
+}
+
+// PendingRefs returns the refs that a site lists, ordered by ref.
+func (t *Table) PendingRefs(site string) []*treev1.PendingRef {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var out []*treev1.PendingRef
+	for _, e := range t.pending[site] {
+		if p, _ := e.msg.(*treev1.PendingRef); p != nil && !isBlock(p) {
+			out = append(out, p)
+		}
+	}
+	slices.SortFunc(out, func(a, b *treev1.PendingRef) int {
+		return cmp.Or(strings.Compare(a.Repository, b.Repository), strings.Compare(a.Tag, b.Tag))
+	})
+	return out
+}
+
+// IndexedRefs returns at most limit refs of a site's index, those with the lowest revisions.
+func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []catalog.Ref) {
+	t.mu.Lock()
+	x := t.readIndex(site)
+	t.mu.Unlock()
+	if x == nil {
+		return nil
+	}
+	var blocks []uint64
+	for name := range x.blocks {
+		if block, err := strconv.ParseUint(name, 10, 64); err == nil {
+			blocks = append(blocks, block)
+		}
+	}
+	slices.Sort(blocks)
+	for _, block := range blocks {
+		for rec := range records.Since(max(block*blockSize, 1) - 1) {
+			if rec.GetRevision()/blockSize != block || len(refs) == limit {
+				break
+			}
+			if x.find(rec) != nil {
+				refs = append(refs, catalog.RefOf(rec))
+			}
+		}
+	}
+	return refs
 }
 
 // contact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry

@@ -989,9 +989,14 @@ type TreeMember struct {
 	// registry_names map repositories to other names in the site's registry. The first match applies.
 	RegistryNames []*v11.RegistryName `protobuf:"bytes,35,rep,name=registry_names,json=registryNames,proto3" json:"registry_names,omitempty"`
 	// since is when state began. Absent if not known.
-	Since         *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=since,proto3" json:"since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Since *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=since,proto3" json:"since,omitempty"`
+	// accepted_missing is the number of tags that the registry lacks, and that the settings or the shadow mode
+	// leave like that.
+	AcceptedMissing uint64 `protobuf:"varint,110,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
+	// accepted_changed is the same for tags that show another image, or should be deleted.
+	AcceptedChanged uint64 `protobuf:"varint,111,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TreeMember) Reset() {
@@ -1218,6 +1223,20 @@ func (x *TreeMember) GetSince() *timestamppb.Timestamp {
 		return x.Since
 	}
 	return nil
+}
+
+func (x *TreeMember) GetAcceptedMissing() uint64 {
+	if x != nil {
+		return x.AcceptedMissing
+	}
+	return 0
+}
+
+func (x *TreeMember) GetAcceptedChanged() uint64 {
+	if x != nil {
+		return x.AcceptedChanged
+	}
+	return 0
 }
 
 // WhereRequest names one ref.
@@ -1604,7 +1623,10 @@ type PendingRequest struct {
 	// site is its name.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// watch continues the stream with each change.
-	Watch         bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
+	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
+	// all asks for all pending refs, in as many responses as they need. It has no effect with watch. Earlier
+	// versions send one response.
+	All           bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1649,6 +1671,13 @@ func (x *PendingRequest) GetSite() string {
 func (x *PendingRequest) GetWatch() bool {
 	if x != nil {
 		return x.Watch
+	}
+	return false
+}
+
+func (x *PendingRequest) GetAll() bool {
+	if x != nil {
+		return x.All
 	}
 	return false
 }
@@ -9647,7 +9676,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aanswers\x18\x19 \x01(\bR\aanswers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf3\b\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc9\t\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -9681,7 +9710,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06faults\x18x \x03(\tR\x06faults\x12.\n" +
 	"\x06shadow\x18\" \x01(\v2\x16.fanout.tree.v1.ShadowR\x06shadow\x12C\n" +
 	"\x0eregistry_names\x18# \x03(\v2\x1c.fanout.tree.v1.RegistryNameR\rregistryNames\x120\n" +
-	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"R\n" +
+	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12)\n" +
+	"\x10accepted_missing\x18n \x01(\x04R\x0facceptedMissing\x12)\n" +
+	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\"R\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -9715,10 +9746,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\atrouble\x18\v \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\x12\x12\n" +
 	"\x04held\x18\f \x01(\tR\x04held\x12!\n" +
 	"\fregistry_ref\x18\x14 \x01(\tR\vregistryRef\x12\x1c\n" +
-	"\tconfirmed\x18\x15 \x01(\bR\tconfirmed\":\n" +
+	"\tconfirmed\x18\x15 \x01(\bR\tconfirmed\"L\n" +
 	"\x0ePendingRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
-	"\x05watch\x18\x02 \x01(\bR\x05watch\"\xbf\x01\n" +
+	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x10\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\"\xbf\x01\n" +
 	"\x0fPendingResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12/\n" +

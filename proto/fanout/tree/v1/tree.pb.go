@@ -2066,9 +2066,16 @@ type SiteHealth struct {
 	Shadow *Shadow `protobuf:"bytes,61,opt,name=shadow,proto3" json:"shadow,omitempty"`
 	// state_since is when the site began to be in its state, or when its agent started if that was later. Absent: an
 	// older agent does not report it.
-	StateSince    *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=state_since,json=stateSince,proto3" json:"state_since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StateSince *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=state_since,json=stateSince,proto3" json:"state_since,omitempty"`
+	// index_sum is the exclusive or of index_sum of all blocks of the site's index, which has the state of each
+	// pending ref. For a reader that has these blocks, the list of pending refs has no gaps. 0: there is no index.
+	IndexSum uint64 `protobuf:"fixed64,110,opt,name=index_sum,json=indexSum,proto3" json:"index_sum,omitempty"`
+	// accepted_missing is how many of pending_accepted are tags that the registry lacks.
+	AcceptedMissing uint64 `protobuf:"varint,111,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
+	// accepted_changed is how many of pending_accepted are tags that show another image, or should be deleted.
+	AcceptedChanged uint64 `protobuf:"varint,112,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -2388,6 +2395,27 @@ func (x *SiteHealth) GetStateSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *SiteHealth) GetIndexSum() uint64 {
+	if x != nil {
+		return x.IndexSum
+	}
+	return 0
+}
+
+func (x *SiteHealth) GetAcceptedMissing() uint64 {
+	if x != nil {
+		return x.AcceptedMissing
+	}
+	return 0
+}
+
+func (x *SiteHealth) GetAcceptedChanged() uint64 {
+	if x != nil {
+		return x.AcceptedChanged
+	}
+	return 0
+}
+
 // Shadow describes a site in shadow mode.
 type Shadow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2594,7 +2622,15 @@ type PendingRef struct {
 	Unread bool `protobuf:"varint,21,opt,name=unread,proto3" json:"unread,omitempty"`
 	// ahead means that a ref in state delivering gets only its content now. reason describes why the tag stays
 	// as it is.
-	Ahead         bool `protobuf:"varint,22,opt,name=ahead,proto3" json:"ahead,omitempty"`
+	Ahead bool `protobuf:"varint,22,opt,name=ahead,proto3" json:"ahead,omitempty"`
+	// index is set if this is no ref, but a block of the site's index. A block has the pending refs among 1,024
+	// revisions. Its repository is empty, and its tag is its first revision divided by 1,024.
+	Index []*PendingRuns `protobuf:"bytes,30,rep,name=index,proto3" json:"index,omitempty"`
+	// index_sum is a checksum of the block.
+	IndexSum uint64 `protobuf:"fixed64,31,opt,name=index_sum,json=indexSum,proto3" json:"index_sum,omitempty"`
+	// digest_unknown means that the tag shows another image than it should, and that digest is empty because
+	// the ref is known only from the index.
+	DigestUnknown bool `protobuf:"varint,32,opt,name=digest_unknown,json=digestUnknown,proto3" json:"digest_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2755,6 +2791,146 @@ func (x *PendingRef) GetAhead() bool {
 	return false
 }
 
+func (x *PendingRef) GetIndex() []*PendingRuns {
+	if x != nil {
+		return x.Index
+	}
+	return nil
+}
+
+func (x *PendingRef) GetIndexSum() uint64 {
+	if x != nil {
+		return x.IndexSum
+	}
+	return 0
+}
+
+func (x *PendingRef) GetDigestUnknown() bool {
+	if x != nil {
+		return x.DigestUnknown
+	}
+	return false
+}
+
+// PendingRuns are the refs in a block of an index that are pending in the same way.
+type PendingRuns struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// runs alternate between a number of revisions that are left out and a number that are included, from the
+	// start of the block. Each revision stands for the ref whose record has it.
+	Runs []uint32 `protobuf:"varint,1,rep,packed,name=runs,proto3" json:"runs,omitempty"`
+	// state is as in PendingRef.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// cause is as in Trouble.
+	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	// exact_cause is as in Trouble.
+	ExactCause string `protobuf:"bytes,4,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
+	// pushed is as in PendingRef.
+	Pushed bool `protobuf:"varint,5,opt,name=pushed,proto3" json:"pushed,omitempty"`
+	// referrers is as in PendingRef.
+	Referrers bool `protobuf:"varint,6,opt,name=referrers,proto3" json:"referrers,omitempty"`
+	// unread is as in PendingRef.
+	Unread bool `protobuf:"varint,7,opt,name=unread,proto3" json:"unread,omitempty"`
+	// shows_wanted means that each tag shows the image that the site's group should show.
+	ShowsWanted bool `protobuf:"varint,8,opt,name=shows_wanted,json=showsWanted,proto3" json:"shows_wanted,omitempty"`
+	// shows_other means that each tag shows another image. Without this and shows_wanted, the tags are missing.
+	ShowsOther    bool `protobuf:"varint,9,opt,name=shows_other,json=showsOther,proto3" json:"shows_other,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingRuns) Reset() {
+	*x = PendingRuns{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingRuns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingRuns) ProtoMessage() {}
+
+func (x *PendingRuns) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
+func (*PendingRuns) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *PendingRuns) GetRuns() []uint32 {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *PendingRuns) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *PendingRuns) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *PendingRuns) GetExactCause() string {
+	if x != nil {
+		return x.ExactCause
+	}
+	return ""
+}
+
+func (x *PendingRuns) GetPushed() bool {
+	if x != nil {
+		return x.Pushed
+	}
+	return false
+}
+
+func (x *PendingRuns) GetReferrers() bool {
+	if x != nil {
+		return x.Referrers
+	}
+	return false
+}
+
+func (x *PendingRuns) GetUnread() bool {
+	if x != nil {
+		return x.Unread
+	}
+	return false
+}
+
+func (x *PendingRuns) GetShowsWanted() bool {
+	if x != nil {
+		return x.ShowsWanted
+	}
+	return false
+}
+
+func (x *PendingRuns) GetShowsOther() bool {
+	if x != nil {
+		return x.ShowsOther
+	}
+	return false
+}
+
 // Trouble describes why a ref is not delivered. cause is one of a fixed list, so that programs do not have to
 // parse a reason.
 type Trouble struct {
@@ -2782,7 +2958,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2970,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2983,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Trouble) GetCause() string {
@@ -2887,7 +3063,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2899,7 +3075,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2912,7 +3088,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -2972,7 +3148,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3160,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3173,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3037,7 +3213,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3225,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3238,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -3103,7 +3279,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3291,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3304,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Checksums) GetId() string {
@@ -3170,7 +3346,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3358,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3371,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -3239,7 +3415,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3427,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3440,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -3359,7 +3535,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +3547,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +3560,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -3419,7 +3595,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3607,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3620,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -3472,7 +3648,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3660,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3673,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -3537,7 +3713,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3725,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3738,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 // IdentifyResponse identifies an agent.
@@ -3600,7 +3776,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +3788,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3625,7 +3801,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -3741,7 +3917,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3929,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3942,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -3875,7 +4051,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3887,7 +4063,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3900,7 +4076,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -3926,7 +4102,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3938,7 +4114,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3951,7 +4127,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -3986,7 +4162,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4174,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4187,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4038,7 +4214,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4050,7 +4226,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4063,7 +4239,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -4236,7 +4412,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf8\r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xeb\x0e\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4283,7 +4459,10 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x0eunlisted_below\x18< \x01(\x04R\runlistedBelow\x12.\n" +
 	"\x06shadow\x18= \x01(\v2\x16.fanout.tree.v1.ShadowR\x06shadow\x12;\n" +
 	"\vstate_since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"stateSince\"'\n" +
+	"stateSince\x12\x1b\n" +
+	"\tindex_sum\x18n \x01(\x06R\bindexSum\x12)\n" +
+	"\x10accepted_missing\x18o \x01(\x04R\x0facceptedMissing\x12)\n" +
+	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\"'\n" +
 	"\x06Shadow\x12\x1d\n" +
 	"\n" +
 	"taken_over\x18\x01 \x03(\tR\ttakenOver\"4\n" +
@@ -4292,7 +4471,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x02as\x18\x02 \x01(\tR\x02as\"0\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04free\x18\x01 \x01(\x03R\x04free\x12\x14\n" +
-	"\x05total\x18\x02 \x01(\x03R\x05total\"\xc3\x04\n" +
+	"\x05total\x18\x02 \x01(\x03R\x05total\"\xba\x05\n" +
 	"\n" +
 	"PendingRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x1e\n" +
@@ -4316,7 +4495,22 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefused\x18\x0f \x01(\bR\arefused\x12\x1c\n" +
 	"\treferrers\x18\x14 \x01(\bR\treferrers\x12\x16\n" +
 	"\x06unread\x18\x15 \x01(\bR\x06unread\x12\x14\n" +
-	"\x05ahead\x18\x16 \x01(\bR\x05ahead\"\xca\x01\n" +
+	"\x05ahead\x18\x16 \x01(\bR\x05ahead\x121\n" +
+	"\x05index\x18\x1e \x03(\v2\x1b.fanout.tree.v1.PendingRunsR\x05index\x12\x1b\n" +
+	"\tindex_sum\x18\x1f \x01(\x06R\bindexSum\x12%\n" +
+	"\x0edigest_unknown\x18  \x01(\bR\rdigestUnknown\"\x80\x02\n" +
+	"\vPendingRuns\x12\x12\n" +
+	"\x04runs\x18\x01 \x03(\rR\x04runs\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x1f\n" +
+	"\vexact_cause\x18\x04 \x01(\tR\n" +
+	"exactCause\x12\x16\n" +
+	"\x06pushed\x18\x05 \x01(\bR\x06pushed\x12\x1c\n" +
+	"\treferrers\x18\x06 \x01(\bR\treferrers\x12\x16\n" +
+	"\x06unread\x18\a \x01(\bR\x06unread\x12!\n" +
+	"\fshows_wanted\x18\b \x01(\bR\vshowsWanted\x12\x1f\n" +
+	"\vshows_other\x18\t \x01(\bR\n" +
+	"showsOther\"\xca\x01\n" +
 	"\aTrouble\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x12\n" +
@@ -4448,7 +4642,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*GetRecordsRequest)(nil),     // 0: fanout.tree.v1.GetRecordsRequest
 	(*GetRecordsResponse)(nil),    // 1: fanout.tree.v1.GetRecordsResponse
@@ -4478,148 +4672,150 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*RegistryName)(nil),          // 25: fanout.tree.v1.RegistryName
 	(*Disk)(nil),                  // 26: fanout.tree.v1.Disk
 	(*PendingRef)(nil),            // 27: fanout.tree.v1.PendingRef
-	(*Trouble)(nil),               // 28: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 29: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 30: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 31: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 32: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 33: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 34: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 35: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 36: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 37: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 38: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 39: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 40: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 41: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 42: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 43: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 44: fanout.tree.v1.RaftReply
-	nil,                           // 45: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 46: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 47: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 48: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 49: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 50: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 51: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 52: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 53: fanout.catalog.v1.ResyncProgress
-	(*v1.Ancestor)(nil),           // 54: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 55: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 56: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 57: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 58: fanout.catalog.v1.Access
-	(*v1.GroupSite)(nil),          // 59: fanout.catalog.v1.GroupSite
-	(*v1.Member)(nil),             // 60: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 61: fanout.catalog.v1.Change
+	(*PendingRuns)(nil),           // 28: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 29: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 30: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 31: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 32: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 33: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 34: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 35: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 36: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 37: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 38: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 39: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 40: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 41: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 42: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 43: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 44: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 45: fanout.tree.v1.RaftReply
+	nil,                           // 46: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 47: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 48: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 49: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 50: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 51: fanout.catalog.v1.Record
+	(*v1.Position)(nil),           // 52: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 53: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 54: fanout.catalog.v1.ResyncProgress
+	(*v1.Ancestor)(nil),           // 55: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 56: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 57: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 58: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 59: fanout.catalog.v1.Access
+	(*v1.GroupSite)(nil),          // 60: fanout.catalog.v1.GroupSite
+	(*v1.Member)(nil),             // 61: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 62: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	50, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	51, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
 	6,  // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	9,  // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	10, // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	21, // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	51, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	52, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	45, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	53, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	51, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	52, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	53, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	46, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	54, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	52, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	12, // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	13, // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	16, // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	17, // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	14, // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	51, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	54, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	52, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	55, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	14, // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
 	15, // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	50, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	55, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	51, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	52, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	51, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	56, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	57, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	51, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	56, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	52, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	53, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	52, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	57, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	58, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	18, // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	19, // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	58, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	59, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	2,  // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	56, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	57, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
 	27, // 31: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	20, // 32: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	56, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	57, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	22, // 34: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	23, // 35: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
 	27, // 36: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	30, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	51, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	46, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	56, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	52, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	59, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	57, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	56, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	52, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	56, // 46: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	31, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	52, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	47, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	57, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	53, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	60, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	58, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	57, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	53, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	57, // 46: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
 	26, // 47: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
 	26, // 48: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	56, // 49: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	56, // 50: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	56, // 51: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	56, // 52: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	52, // 53: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	56, // 54: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	28, // 55: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	57, // 49: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	57, // 50: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	57, // 51: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	57, // 52: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	53, // 53: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	57, // 54: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	29, // 55: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
 	25, // 56: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	56, // 57: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	57, // 57: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
 	24, // 58: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	56, // 59: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	56, // 60: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	56, // 61: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	28, // 62: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	29, // 63: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	56, // 64: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	60, // 65: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21, // 66: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	32, // 67: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	47, // 68: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	34, // 69: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15, // 70: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15, // 71: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18, // 72: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19, // 73: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	32, // 74: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,  // 75: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	61, // 76: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	37, // 77: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	50, // 78: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	48, // 79: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	49, // 80: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	41, // 81: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	38, // 82: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	42, // 83: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	60, // 84: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	39, // 85: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	43, // 86: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,  // 87: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	31, // 88: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	35, // 89: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,  // 90: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,  // 91: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	38, // 92: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,  // 93: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11, // 94: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	33, // 95: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	36, // 96: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,  // 97: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,  // 98: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	39, // 99: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,  // 100: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	94, // [94:101] is the sub-list for method output_type
-	87, // [87:94] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	57, // 59: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	57, // 60: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	57, // 61: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	29, // 62: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	30, // 63: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	28, // 64: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	57, // 65: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	61, // 66: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	21, // 67: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	33, // 68: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	48, // 69: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	35, // 70: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	15, // 71: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	15, // 72: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	18, // 73: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	19, // 74: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	33, // 75: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	2,  // 76: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	62, // 77: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	38, // 78: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	51, // 79: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	49, // 80: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	50, // 81: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	42, // 82: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	39, // 83: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	43, // 84: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	61, // 85: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	40, // 86: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	44, // 87: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,  // 88: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	32, // 89: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	36, // 90: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,  // 91: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,  // 92: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	39, // 93: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,  // 94: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11, // 95: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	34, // 96: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	37, // 97: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,  // 98: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,  // 99: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	40, // 100: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,  // 101: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	95, // [95:102] is the sub-list for method output_type
+	88, // [88:95] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -4644,7 +4840,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[16].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[40].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[41].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -4655,7 +4851,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
