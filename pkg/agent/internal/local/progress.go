@@ -39,10 +39,10 @@ func (p *Progress) Touch() {
 }
 
 // Want notes that a ref has to reach a revision. An earlier failure stays listed until the next attempt. If
-// the ref was held for an earlier record, it is not held for this one.
+// the tag was left as it is for an earlier record, that is not decided for this one.
 func (p *Progress) Want(ref catalog.Ref, revision uint64) {
 	p.Update(ref, func(r *treev1.PendingRef) {
-		if r.State == "held" && r.Revision < revision {
+		if left := r.State == "held" || r.State == "accepted" || r.State == "drifted"; left && r.Revision < revision {
 			r.State, r.Reason, r.Trouble = "waiting", "", nil // the content of the new record may not be here
 		}
 		r.Revision = revision

@@ -151,6 +151,9 @@ func (o *Overview) siteState(
 	pending := view.Pending(h.GetSite(), ref)
 	received := h.GetRevision() >= rec.GetRevision() && rollout.Covered(o.Config.Group, view.Group(h.GetGroup()), h,
 		ref.Repository)
+	if state := pending.GetState(); h.GetRevision() < rec.GetRevision() && (state == "accepted" || state == "drifted") {
+		pending = nil // it was left as it is for an earlier record, and a new one is delivered all the same
+	}
 	switch {
 	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.KeptAt(h.GetGroup(), ref):
 		s.State, s.Want = "unsubscribed", ""
@@ -208,6 +211,14 @@ func FillReported(s *adminv1.SiteRef, p *treev1.PendingRef) {
 	s.State, s.Digest, s.Reason, s.Since = p.GetState(), p.GetDigest(), p.GetReason(), p.GetSince()
 	s.BytesLeft, s.NextAttempt, s.Attempts = p.GetBytesLeft(), p.GetNextAttempt(), p.GetAttempts()
 	s.Trouble = CorrectReported(s.GetSite(), p.GetReason(), p.GetTrouble())
+	if causes.IsShadow(p.GetTrouble()) && p.GetTrouble().GetSummary() == "" { // one of many, without its texts
+		if s.Reason = "would deliver " + s.GetWant(); s.GetWant() == "" {
+			s.Reason = "would delete the tag"
+		}
+	}
+	if p.GetDigestUnknown() {
+		s.Reason += "; the tag shows another image"
+	}
 	if p.GetUnread() {
 		s.State = "unknown"
 	}
