@@ -112,6 +112,13 @@ func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, s
 		if tree.Unpublished(p) {
 			h.Unpublished++
 		}
+		switch {
+		case p.GetState() != "accepted":
+		case p.GetDigest() == "":
+			h.AcceptedMissing++
+		default:
+			h.AcceptedChanged++
+		}
 	}
 	if !a.setSiteProblem(h, state.Err) && !a.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
 		a.setProgress(h, pending)

@@ -89,6 +89,9 @@ var (
 		"Bytes that a site still has to fetch. Only at roots.", []string{"group", "site"}, nil)
 	descSitePending = prometheus.NewDesc("fanout_site_pending_refs",
 		"Refs in the registry of a site that differ from the catalog. Only at roots.", []string{"group", "site"}, nil)
+	descSiteAccepted = prometheus.NewDesc("fanout_site_accepted_refs",
+		"Those of fanout_site_pending_refs that the settings or the shadow mode leave missing or changed. Only at roots.",
+		[]string{"group", "site", "difference"}, nil)
 	descSiteContact = prometheus.NewDesc("fanout_site_last_contact_timestamp_seconds",
 		"Last heartbeat of a site. Only at roots.", []string{"group", "site"}, nil)
 )
@@ -105,7 +108,7 @@ func (s seen) Describe(ch chan<- *prometheus.Desc) {
 		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
 		descSpansSent, descTerm, descHasRoot,
-		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteContact,
+		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
 	} {
 		ch <- d
 	}
@@ -225,7 +228,9 @@ func (s seen) below(ch chan<- prometheus.Metric) {
 		gauge(ch, descSiteLag, float64(lag), group, site)
 		gauge(ch, descSiteLagTime, s.a.overview.Lag(h).Seconds(), group, site)
 		gauge(ch, descSiteLeft, float64(h.GetBytesLeft()), group, site)
-		gauge(ch, descSitePending, float64(overview.OpenRefs(h)), group, site)
+		gauge(ch, descSitePending, float64(overview.OpenRefs(h)+h.GetPendingAccepted()), group, site)
+		gauge(ch, descSiteAccepted, float64(h.GetAcceptedMissing()), group, site, "missing")
+		gauge(ch, descSiteAccepted, float64(h.GetAcceptedChanged()), group, site, "changed")
 	}
 }
 

@@ -192,7 +192,7 @@ func (d Describe) writeSite(b *described) {
 		role = "witness"
 	}
 	b.line("Role", role)
-	b.writeState(m.State, strings.Join(append(m.warnings(d.AsOf), nonEmpty(m.Reason)...), "; "), m.Revision, m.Lag, m.LagSeconds)
+	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
 	registry := m.Registry
 	if m.RegistryType != "" {
 		registry = strings.TrimSpace(registry + " (" + m.RegistryType + ")")

@@ -122,6 +122,10 @@ type Member struct {
 	TakenOver string `json:"takenOver,omitempty"`
 	// Since is when State began; absent if that is not known.
 	Since *time.Time `json:"since,omitempty"`
+	// AcceptedMissing is the number of tags that the registry lacks, and AcceptedChanged of those that show another
+	// image, where the settings or the shadow mode leave them like that. Pending does not include them.
+	AcceptedMissing uint64 `json:"acceptedMissing,omitempty"`
+	AcceptedChanged uint64 `json:"acceptedChanged,omitempty"`
 }
 
 // Disk is the space of a file system in bytes.
@@ -410,7 +414,8 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				ExistingSince:     moment(m.GetExistingSince()),
 				Since:             moment(m.GetSince()),
 				CertificateRenews: m.GetCertificateRenews(),
-				Mode:              modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
+				AcceptedMissing:   m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
+				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
 			})
 		}
 		t.Groups = append(t.Groups, doc)

@@ -137,6 +137,7 @@ func (p Picture) allWell(all []placed) bool {
 type foldedGroups struct {
 	depth, groups, sites int
 	left                 int64 // in bytes
+	accepted             accepted
 	order                []string
 	counts               map[string]int
 }
@@ -151,6 +152,7 @@ func (f *foldedGroups) add(g Group) {
 func (f *foldedGroups) site(m Member) {
 	f.sites++
 	f.left += m.BytesLeft
+	f.accepted = f.accepted.with(m)
 	if f.counts == nil {
 		f.counts = map[string]int{}
 	}
@@ -179,7 +181,7 @@ func (f *foldedGroups) text() string {
 	if f.left > 0 {
 		parts = append(parts, Bytes(f.left)+" left")
 	}
-	if len(parts) == 0 {
+	if parts = append(parts, f.accepted.text()...); len(parts) == 0 {
 		return text
 	}
 	return text + ": " + strings.Join(parts, ", ")
@@ -250,7 +252,7 @@ func (p Picture) memberRow(at placed, m Member) []cell {
 	if p.Wide {
 		row = append(row, plain(m.Registry), plain(disksText(m)), plain(untilText(p.AsOf, m.CertificateExpires)), plain(m.Version))
 	}
-	why := append(m.warnings(p.AsOf), nonEmpty(m.Reason)...)
+	why := m.remarks(p.AsOf)
 	if m.Platforms != "" {
 		why = append(why, "receives only "+m.Platforms)
 	}
@@ -266,6 +268,33 @@ func nonEmptyJoin(text, separator, more string) string {
 		return text
 	}
 	return text + separator + more
+}
+
+// accepted counts the tags that differ from the catalog and are left like that.
+type accepted struct{ missing, changed uint64 }
+
+func (a accepted) with(m Member) accepted {
+	return accepted{a.missing + m.AcceptedMissing, a.changed + m.AcceptedChanged}
+}
+
+// text returns one text, or none if no tag differs.
+func (a accepted) text() []string {
+	var parts []string
+	if a.missing > 0 {
+		parts = append(parts, plural(int(a.missing), "tag")+" missing")
+	}
+	if a.changed > 0 {
+		parts = append(parts, plural(int(a.changed), "tag")+" changed")
+	}
+	if len(parts) == 0 {
+		return nil
+	}
+	return []string{strings.Join(parts, " and ") + " (accepted)"}
+}
+
+// remarks returns what is shown beside the state of a site.
+func (m Member) remarks(now *time.Time) []string {
+	return slices.Concat(m.warnings(now), nonEmpty(m.Reason), accepted{}.with(m).text())
 }
 
 // warnings returns problems that are not part of the site's state.
@@ -341,10 +370,10 @@ func nonEmpty(s string) []string {
 func (t Tree) Summary() string {
 	var order []string
 	counts := map[string]int{}
-	sites := 0
+	sites, left := 0, accepted{}
 	for _, g := range t.Groups {
 		for _, m := range g.Members {
-			sites++
+			sites, left = sites+1, left.with(m)
 			if counts[m.State] == 0 {
 				order = append(order, m.State)
 			}
@@ -355,6 +384,7 @@ func (t Tree) Summary() string {
 	for _, st := range order {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[st], Clean(st)))
 	}
+	parts = append(parts, left.text()...)
 	text := plural(len(t.Groups), "group") + ", " + plural(sites, "site")
 	if len(parts) > 0 {
 		text += ": " + strings.Join(parts, ", ")

@@ -1,6 +1,6 @@
 // Reads the tree feed: groups and sites in order, counts, and what needs attention.
 
-import { bytes, span } from "./format.js";
+import { bytes, count, span } from "./format.js";
 import { severity } from "./states.js";
 import { t, stateName } from "./words.js";
 
@@ -20,10 +20,17 @@ export const remaining = (m) => (m.bytesLeft > 0 && m.rate > 0 ? m.bytesLeft / m
 // inShadow reports whether a site is in shadow mode, in which it only compares.
 export const inShadow = (m) => m.mode === "shadow";
 
+// acceptedAt describes the tags that some sites lack or show with another image, and leave like that.
+export function acceptedAt(members) {
+  const sum = (key) => members.reduce((n, m) => n + (m[key] || 0), 0), missing = sum("acceptedMissing"), changed = sum("acceptedChanged");
+  return [missing > 0 ? t("accepted.missing", count(missing)) : "", changed > 0 ? t("accepted.changed", count(changed)) : ""].filter(Boolean).join(" · ");
+}
+
 // noteOf summarizes a group in one line.
 export function noteOf(g) {
   const left = g.members.reduce((n, m) => n + m.bytesLeft, 0), rate = g.members.reduce((n, m) => n + m.rate, 0);
   const parts = [g.state === "unreachable" && g.answers ? t("group.memberaway") : stateName(g.state)];
+  if (acceptedAt(g.members)) parts.push(acceptedAt(g.members));
   if (g.freeze) parts.push(t("frozen"));
   const watching = g.members.filter(inShadow);
   if (watching.length > 0) parts.push(watching.length === g.members.length ? t("shadow") : t("shadow.some", watching.map((m) => m.site).join(", ")));

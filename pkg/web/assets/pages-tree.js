@@ -2,7 +2,7 @@
 
 import { h, stateWord, swap, glyph } from "./dom.js";
 import { Diagram } from "./diagram.js";
-import { away, cards, counts, groupsOf, inShadow, remaining, sitesOf } from "./fabric.js";
+import { acceptedAt, away, cards, counts, groupsOf, inShadow, remaining, sitesOf } from "./fabric.js";
 import { severity } from "./states.js";
 import { ago, bytes, count, short, span, stamp, timeOfDay } from "./format.js";
 import { t, stateName } from "./words.js";
@@ -48,7 +48,7 @@ export function groupPage(live, path, go) {
       if (!live.get("tree")) return swap(el, loading());
       if (!g) return swap(el, h("h1", {}, path), h("p", {}, t("group.none")));
       const below = groups.filter((x) => x.group.startsWith(path + "/"));
-      swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), stateWord(g.state, stateName(g.state))),
+      swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), stateWord(g.state, stateName(g.state)), accepted(g.members)),
         g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, said(g.reason)) : null, doing(groupFix(g)),
         facts([
           [t(away(g) ? "group.parent.was" : "group.parent"), g.parent ? link("/group/" + g.parent, g.parent) : t("group.hq")], [t("group.root"), g.root ? [link("/site/" + g.root, g.root), " ", h("span", { class: "quiet" }, t("group.term", count(g.term)))] : t("none")],
@@ -58,11 +58,14 @@ export function groupPage(live, path, go) {
         ]),
         section(t("group.members"), table([t("site"), t("site.state"), t("site.bytes"), t("site.rate"), t("reason")], g.members.map((m) => [
           [link("/site/" + m.site, m.site), m.site === g.root ? h("span", { class: "tag" }, t("root")) : null, m.site === g.carrier ? h("span", { class: "tag" }, t("carrier")) : null, inShadow(m) ? h("span", { class: "tag" }, t("shadow")) : null],
-          stateWord(m.state, stateName(m.state)), m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–", m.rate > 0 ? t("rate", bytes(m.rate)) : "–", because(m)]))),
+          [stateWord(m.state, stateName(m.state)), accepted([m])], m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–", m.rate > 0 ? t("rate", bytes(m.rate)) : "–", because(m)]))),
         below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [link("/group/" + x.group, x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"]))) : null);
     },
   };
 }
+
+// accepted shows beside a state how many tags differ and are left like that.
+const accepted = (members) => (acceptedAt(members) ? h("span", { class: "quiet" }, " ", acceptedAt(members)) : null);
 
 // because shows why a site is in its state.
 const because = (m) => (m.reason ? h("span", { title: original(m.reason) }, reasonOf(m)) : "–");
@@ -101,7 +104,7 @@ export function sitePage(live, name) {
       if (!live.get("tree")) return swap(el, loading());
       if (!m) return swap(el, h("h1", {}, name), h("p", {}, t("site.none")));
       const roles = [m.root ? t("root") : null, m.carrier ? t("carrier") : null, m.state === "witness" ? stateName("witness") : null].filter(Boolean);
-      swap(el, h("div", { class: "headline" }, h("h1", {}, name), stateWord(m.state, stateName(m.state))),
+      swap(el, h("div", { class: "headline" }, h("h1", {}, name), stateWord(m.state, stateName(m.state)), accepted([m])),
         m.reason ? h("p", { class: "reason" }, because(m)) : null, doing(m.state === "unreachable" && !stopped(m) ? t("away.fix", name) : fixOf(m)),
         facts([
           [t("group"), link("/group/" + m.group, m.group)], [t("site.roles"), roles.join(", ") || t("site.member")],

@@ -121,6 +121,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		ExistingImages: h.GetExistingImages(), ExistingSince: h.GetExistingSince(),
 		Platforms: h.GetPlatforms(), RegistryOpen: h.GetRegistryOpen(),
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
+		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
 	}
 	m.Faults = h.GetFaults()
