@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -304,6 +305,7 @@ func (a *Agent) openRegistry() error {
 			return err
 		}
 		a.registryCert = access.Cert
+		a.RefusePushesUntilReplayed(access.Auth)
 		a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
 			TLS: access.TLS, Auth: access.Auth,
 			Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.Wants,
@@ -352,7 +354,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		return a.Node.Run(gctx)
 	})
 	g.Go(func() error { return a.source.Fetcher.Run(gctx) })
-	g.Go(func() error { a.keeper.FollowCatalog(gctx); return nil })
+	g.Go(func() error { a.runWithCatalog(gctx); return nil })
 	g.Go(func() error { a.reportHealth(gctx); return nil })
 	g.Go(func() error { a.keeper.FollowRoster(gctx); return nil })
 	g.Go(func() error { a.rollouts.Run(gctx); return nil })
@@ -373,16 +375,8 @@ func (a *Agent) Run(ctx context.Context) error {
 		g.Go(func() error { a.keeper.CheckRegistry(gctx); return nil })
 		g.Go(func() error { a.keeper.SweepForever(gctx); return nil })
 		g.Go(func() error { a.history.KeepMarker(gctx); return nil })
-		g.Go(func() error { a.keeper.FollowMissing(gctx); return nil })
 		g.Go(func() error { a.keeper.KeepWebhooks(gctx); return nil })
-		g.Go(func() error { a.history.CountExisting(gctx); return nil })
 		g.Go(func() error { a.auditor.ScrubForever(gctx); return nil })
-		for range work.Workers {
-			g.Go(func() error { a.keeper.Work(gctx); return nil })
-		}
-		for range publish.Checkers {
-			g.Go(func() error { a.publisher.CheckAnnounced(gctx); return nil })
-		}
 	}
 	a.Logger.Info("agent started", "registry", a.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
@@ -391,4 +385,25 @@ func (a *Agent) Run(ctx context.Context) error {
 		return nil
 	}
 	return err
+}
+
+// runWithCatalog runs the parts that act on the catalog, from when the log is replayed until ctx ends.
+func (a *Agent) runWithCatalog(ctx context.Context) {
+	if !a.WaitForCatalog(ctx) {
+		return
+	}
+	var parts sync.WaitGroup
+	defer parts.Wait()
+	parts.Go(func() { a.keeper.FollowCatalog(ctx) })
+	if a.Registry == nil {
+		return
+	}
+	parts.Go(func() { a.keeper.FollowMissing(ctx) })
+	parts.Go(func() { a.history.CountExisting(ctx) })
+	for range work.Workers {
+		parts.Go(func() { a.keeper.Work(ctx) })
+	}
+	for range publish.Checkers {
+		parts.Go(func() { a.publisher.CheckAnnounced(ctx) })
+	}
 }

@@ -28,13 +28,17 @@ func (a *Agent) reportHealth(ctx context.Context) {
 	state, since := "", local.Now()
 	for {
 		began := time.Now()
-		starting, received := a.starting(), a.Progress.Covers() // before the refs that they are about
+		// These come before the refs that they are about.
+		starting, comparing, received := a.starting(), a.keeper.Comparing(), a.Progress.Covers()
 		pending, revision := a.Progress.Snapshot()
 		a.publisher.Unpublished.AddTo(pending)
 		health := a.health(pending, revision, starting)
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
+		}
+		if comparing && health.GetState() == "synced" {
+			health.State, health.Reason = "syncing", "the registry is being compared with the catalog"
 		}
 		if health.GetState() != state {
 			state, since = health.GetState(), local.Now()
@@ -74,7 +78,7 @@ func (a *Agent) starting() bool {
 	if a.started.Load() {
 		return false
 	}
-	if !a.Node.LogRead() {
+	if !a.Replayed() {
 		return true
 	}
 	snap := a.Node.Catalog() // after the log was read
@@ -148,7 +152,7 @@ func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 	case diskErr != nil:
 		h.Trouble = a.ExplainWithError(diskErr)
 		h.Reason = "raft log: " + a.Summarize(diskErr) + "; written again every second"
-	case a.DifferentSetting() != "":
+	case !h.GetStarting() && a.DifferentSetting() != "":
 		h.Reason = "the configuration differs from the group's settings in " + a.DifferentSetting() +
 			"; set it to the same at all members, and restart them"
 	default:
@@ -176,6 +180,8 @@ func (a *Agent) setPendingProblem(
 	case sweepErr != nil:
 		h.Reason = "sweep: " + a.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
 		h.Trouble = a.ExplainWithError(sweepErr)
+	case h.GetStarting(): // the catalog may be out of date
+		return false
 	case a.keeper.HeldDeletions() > 0:
 		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list'",
 			a.keeper.HeldDeletions())

@@ -196,7 +196,7 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
 	gauge(ch, descTerm, float64(a.Node.Term()))
 	gauge(ch, descHasRoot, flag(a.Node.Roster().Root != ""))
-	if a.Config.Headquarters() {
+	if a.Config.Headquarters() && a.Replayed() { // else a restart would end alerts
 		snap := a.Node.Catalog()
 		gauge(ch, descConflicts, tally(snap.AllConflicts(), func(*catalogv1.Conflict) bool { return true }))
 		gauge(ch, descExisting, float64(a.history.Existing.Images.Load()))

@@ -90,6 +90,9 @@ func (a *Agent) checks() map[string]string {
 		checks["raft"] = "the raft log can't be written: " + a.Summarize(err)
 	}
 	check("catalog", a.Node.Catalog().Position().GetEpoch() != "", "no catalog was received yet")
+	if checks["catalog"] == "ok" {
+		check("catalog", a.Replayed(), "the log of the group is not replayed yet")
+	}
 	if a.Registry != nil {
 		checks["registry"] = "ok"
 		if regErr != nil {

@@ -159,6 +159,9 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		return nil
 	}
 	if req.GetLocal() {
+		if err := s.Parts.CheckReplayed(); err != nil {
+			return err
+		}
 		return show()
 	}
 	err = streamAtRoot(s, actor, readCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {

@@ -90,6 +90,9 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 }
 
 func (p *Parts) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	if err := p.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
+		return err
+	}
 	if req.GetRepair() {
 		p.Logger.Info("verifying and repairing the registry", "actor", actor, "deep", req.GetDeep())
 	}

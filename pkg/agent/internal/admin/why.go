@@ -68,7 +68,7 @@ func (p *Parts) WhyWithoutRoot(
 	if site == p.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
 		p.Doctor.Judge(resp, raw, rec)
-		if raw == nil && !p.Node.LogRead() {
+		if !p.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
 			resp.Hops[0].State, resp.Hops[0].Trouble = "unknown", starting

@@ -13,6 +13,8 @@ func (d *Doctor) checkAccess() Check {
 	const name = "access"
 	t := d.Node.Catalog().Access()
 	switch {
+	case d.Identity != nil && !d.Replayed():
+		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
 	case !access.Open(t):
 		return ok(name, "roles apply: "+words.Count(len(t.GetBindings()), "binding"))
 	case d.AccessOpenSince().IsZero():

@@ -22,7 +22,7 @@ const lostMajority = `"A group that lost its majority for good" in docs/operatio
 // checkSettings checks whether this site's configuration matches what the group agreed on.
 func (d *Doctor) checkSettings() Check {
 	const name = "group's settings"
-	if d.Node.Catalog().Settings() == nil {
+	if !d.Replayed() || d.Node.Catalog().Settings() == nil {
 		return Warn(name, "the group's settings are not known here yet",
 			"wait until the group has a root, then check again")
 	}

@@ -58,6 +58,8 @@ type Guard struct {
 	Log    *calls.Log // nil: calls are not logged
 	// Understand replaces the names that a person wrote in a request by those of the catalog; nil: they stay.
 	Understand func(ctx context.Context, req any) error
+	// Ready returns an error while Tables is out of date; nil: it never is.
+	Ready func() error
 
 	refused calls.Repeats
 }
@@ -304,6 +306,11 @@ func (g *Guard) check(m access.Method, c Caller, req any) error {
 		return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", c.Name)
 	case m.Verb == "":
 		return nil
+	}
+	if g.Ready != nil && c.Name != access.Local { // an empty table would allow everything
+		if err := g.Ready(); err != nil {
+			return err
+		}
 	}
 	return denied(access.Check(g.Tables.Access(), c.Person, g.action(m.VerbFor(req), req)))
 }

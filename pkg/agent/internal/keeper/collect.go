@@ -24,7 +24,7 @@ var errNotSwept = errors.New("the registry was not swept yet")
 func (k *Keeper) KeepInRegistry(repo string) (map[string]bool, error) {
 	repo, _ = k.CatalogName(repo)
 	snap := k.Node.Catalog()
-	if !k.Checks.State().Swept() || !k.HasCatalog() || snap.Resyncing() != "" {
+	if !k.Checks.State().Swept() || snap.Resyncing() != "" {
 		return nil, errNotSwept
 	}
 	keep := map[string]bool{}

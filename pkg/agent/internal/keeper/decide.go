@@ -6,6 +6,7 @@ import (
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
@@ -37,6 +38,9 @@ func (k *Keeper) decide(ctx context.Context, f *facts) (decision, error) {
 	}
 	if f.why != work.Prompted && !leavesAll(v.Action) {
 		// A sweep only finds work. Then the ref gets a worker that is not one of the few for sweeps.
+		if v.Action == reconcile.Deliver { // it is not delivered, however long it waits for that worker
+			k.Progress.Update(f.ref, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, f.rec.GetRevision()) }, true)
+		}
 		k.Queue.Add(f.key)
 		return decision{postponed: true}, nil
 	}

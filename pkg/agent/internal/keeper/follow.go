@@ -3,6 +3,7 @@ package keeper
 import (
 	"context"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -17,8 +18,15 @@ func (k *Keeper) FollowCatalog(ctx context.Context) {
 	var keep uint32
 	taken := k.TakenOver()
 	deletions, freezes := deletionWatch{}, freezeWatch{}
+	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
+	_, err := k.Store.Value(history.BaselineKey)
+	partial := err == nil && !isComplete(k.Node.Catalog())
 	for {
 		snap := k.Node.Catalog()
+		if partial && isComplete(snap) {
+			partial = false
+			k.History.Stale.Set()
+		}
 		deletions.update(k, snap)
 		freezes.update(k, snap)
 		ended := func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil }
@@ -62,4 +70,9 @@ func (k *Keeper) FollowCatalog(ctx context.Context) {
 		case <-changes:
 		}
 	}
+}
+
+// isComplete reports whether the group has received a catalog, and all of it.
+func isComplete(snap *catalog.Snapshot) bool {
+	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
 }

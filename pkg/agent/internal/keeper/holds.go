@@ -24,8 +24,8 @@ func (k *Keeper) ReleaseHolds(ctx context.Context) error {
 		return err
 	}
 	snap := k.Node.Catalog()
-	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
-		return nil // the catalog is not complete, so it is not known what is needed
+	if !isComplete(snap) {
+		return nil // it is not known what is needed
 	}
 	var errs []error
 	var immutable []string

@@ -2,21 +2,15 @@ package keeper
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/store"
 )
-
-// errCatchingUp means that this member has not replayed the group's log yet, and has no state of the ref: the
-// record that it sees may have been replaced since.
-var errCatchingUp = errors.New("the group's past is still being read")
 
 // facts are what is known of a ref when it is reconciled.
 type facts struct {
@@ -65,9 +59,6 @@ func (k *Keeper) gather(ctx context.Context, ref catalog.Ref, why work.Cause) (*
 	var err error
 	if f.state, f.known, err = k.Store.RefState(ref.String()); err != nil {
 		return nil, err
-	}
-	if local.IsBlank(f.state) && !k.Node.CaughtUp() {
-		return nil, errCatchingUp
 	}
 	f.ours, err = k.Observe(ctx, ref)
 	if closed(err) {

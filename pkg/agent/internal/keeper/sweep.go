@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
@@ -23,7 +24,7 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 	s := k.Sweeper
 	defer s.lists.Wait()
 	if !k.firstBaseline(ctx) || !k.WaitForCatalog(ctx) {
-		return // referrers are looked up under the catalog's records
+		return
 	}
 	urgent, next := true, time.Now() // next is when the next whole sweep is due
 	for failures := 0; ; {
@@ -33,6 +34,9 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 			err = s.retryUnread(ctx)
 		}
 		if !began.Before(next) || errors.Is(err, errReadable) {
+			if urgent {
+				s.comparing.Store(sweeping)
+			}
 			err = s.Sweep(ctx, urgent)
 			wait := k.Config.Sweep.Interval
 			wait = wait - wait/10 + rand.N(wait/5+1)
@@ -65,6 +69,7 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 				s.SweptSince = time.Now()
 			}
 		})
+		s.comparing.CompareAndSwap(sweeping, queued)
 		if err != nil {
 			failures++
 			k.Progress.Touch()
@@ -84,6 +89,23 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 	}
 }
 
+// The steps of a comparison that no earlier one can replace: after a start, an outage or a loss of the registry.
+const (
+	sweeping int32 = iota // the sweep has not ended
+	queued                // workers check the tags that it has queued
+	compared
+)
+
+// Comparing reports whether the registry may lack images that are not pending yet, since it was not compared with
+// the catalog after the start, an outage or a loss.
+func (k *Keeper) Comparing() bool {
+	step := &k.Sweeper.comparing
+	if step.Load() == queued && !k.Queue.HasSwept() {
+		step.CompareAndSwap(queued, compared)
+	}
+	return k.Registry != nil && step.Load() != compared
+}
+
 // sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
 // changed it sends few requests, spread over time: a list of tags for each repository, and one request for
 // each tag. If there are very many tags, each sweep asks for a share of them: see share. Harbor shows in a few
@@ -97,6 +119,8 @@ type sweeper struct {
 	listTimeout time.Duration
 	// lists are the lists of baselines that are in progress, also those of earlier sweeps.
 	lists sync.WaitGroup
+	// comparing is the step of the last urgent sweep.
+	comparing atomic.Int32
 	// number of this sweep.
 	number uint32
 	// requests of the last sweep, and of the last whole one.

@@ -187,7 +187,7 @@ func (k *Keeper) agrees(ctx context.Context, ref catalog.Ref, shown string) (boo
 	f := &facts{ref: ref, key: work.KeyOf(ref), why: work.Swept, ours: shown, since: time.Now()}
 	f.raw, f.rec = k.Record(ref)
 	var err error
-	if f.state, f.known, err = k.Store.RefState(ref.String()); err != nil || local.IsBlank(f.state) && !k.Node.CaughtUp() {
+	if f.state, f.known, err = k.Store.RefState(ref.String()); err != nil {
 		return false, err
 	}
 	if push := k.History.Pushes.Last(ref.String()); push.Digest != shown && push.At.After(f.state.At) {

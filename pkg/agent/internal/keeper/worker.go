@@ -8,16 +8,12 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// catchingUpMax is the longest wait after errCatchingUp. It is short since a retry sends no request.
-const catchingUpMax = time.Second
-
-// Work takes keys from the queue until ctx ends.
+// Work takes keys from the queue until ctx ends. The site must have its catalog.
 func (k *Keeper) Work(ctx context.Context) {
 	for {
 		key, ok := k.Queue.Next(ctx)
@@ -53,13 +49,6 @@ func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm b
 	case errors.As(err, new(deliver.StandbyError)):
 		k.Logger.Debug("another member works on a ref", "ref", key.Repository+":"+key.Tag, "reason", err)
 		return work.Delay(failures, standbyPoll, 0), false
-	case errors.Is(err, errCatchingUp), errors.Is(err, local.ErrNoCatalog):
-		k.Logger.Debug("a ref can't be reconciled yet", "ref", key.Repository+":"+key.Tag, "error", err)
-		wait = work.Delay(failures, work.FetchBackoffMax, 0)
-		if errors.Is(err, errCatchingUp) {
-			wait = min(wait, catchingUpMax)
-		}
-		return wait, false
 	}
 	asked := registry.RetryAfter(err)
 	wait = work.Delay(failures, maxDelay(err), asked)
@@ -77,9 +66,6 @@ func maxDelay(err error) time.Duration {
 
 // handle does what is due for a key: a referrer is published, a ref is reconciled.
 func (k *Keeper) handle(ctx context.Context, key work.Key) error {
-	if !k.HasCatalog() {
-		return local.ErrNoCatalog // else a push would seem to be in a repository that is not published
-	}
 	if key.Digest != "" {
 		return k.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
 	}

@@ -3,6 +3,10 @@ package local
 import (
 	"context"
 	"errors"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -10,24 +14,36 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ErrNoCatalog means that this member of headquarters has not read its catalog since the start, so it does
-// not know what may be published.
+// ErrNoCatalog means that this member has not read its catalog since the start.
 var ErrNoCatalog = errors.New("the catalog was not read yet")
 
-// HasCatalog returns false at headquarters until the catalog was read.
+// replayPoll is how often WaitForCatalog asks. The replay may end without a change of the catalog.
+const replayPoll = 50 * time.Millisecond
+
+// Replayed reports whether this member has read the log of its group. Until then its catalog is empty or out of
+// date, and so are the settings, roles and takeovers in it: nothing may act or report on them. It needs a root.
+func (s *Site) Replayed() bool { return s.Node.LogRead() && s.Node.CaughtUp() }
+
+// CheckReplayed returns the error for a request that must wait for Replayed; nil: it need not.
+func (s *Site) CheckReplayed() error {
+	if s.Replayed() {
+		return nil
+	}
+	return status.Errorf(codes.Unavailable, "the agent of %s has just started, and a root of %s must confirm its "+
+		"log first: try again, or run 'fanoutctl doctor' on its machine", s.Config.Site, s.Config.Group)
+}
+
+// HasCatalog is Replayed, but headquarters also needs its settings: they say what may be published. Once true, it
+// stays true.
 func (s *Site) HasCatalog() bool {
-	return !s.Config.Headquarters() || s.Node.Catalog().Settings() != nil
+	return s.Replayed() && (!s.Config.Headquarters() || s.Node.Catalog().Settings() != nil)
 }
 
 // WaitForCatalog waits for HasCatalog. It returns false if ctx ended first.
 func (s *Site) WaitForCatalog(ctx context.Context) bool {
-	changed, stop := s.Node.Watch()
-	defer stop()
 	for !s.HasCatalog() {
-		select {
-		case <-ctx.Done():
+		if !work.Sleep(ctx, replayPoll) {
 			return false
-		case <-changed:
 		}
 	}
 	return true

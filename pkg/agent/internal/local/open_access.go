@@ -13,7 +13,7 @@ import (
 // AccessOpenSince returns since when everybody with a user certificate may do everything. It is zero if roles apply, and
 // without TLS, since then only users of this machine can call the agent.
 func (s *Site) AccessOpenSince() time.Time {
-	if s.Identity == nil {
+	if s.Identity == nil || !s.Replayed() {
 		return time.Time{}
 	}
 	return openSince(s.Node.Catalog().Access(), s.Identity.Authorities())

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/htpasswd"
 	"github.com/fanout-io/fanout/internal/reread"
 	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -74,6 +75,21 @@ func LoadRegistryAccess(
 		}
 	}
 	return a, checkUsers(r.Auth.Htpasswd)
+}
+
+// RefusePushesUntilReplayed lets nobody push with a user certificate while the roles are not known. Pulls
+// continue, since the registry must serve its images also while the group has no root. auth may be nil.
+func (s *Site) RefusePushesUntilReplayed(auth *registry.EmbeddedAuth) {
+	if auth == nil || auth.Certificate == nil {
+		return
+	}
+	check := auth.Certificate
+	auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
+		if err := s.CheckReplayed(); push && err != nil {
+			return errors.New(words.CallError(err))
+		}
+		return check(cs, repository, push)
+	}
 }
 
 // openKey is the key in the store of RegistryOpenSince.

@@ -192,7 +192,11 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 	person := guard.PersonOf(p)
 	who := &web.Reader{User: person.Name, Fabric: rs.page, Steering: steering{rs, p, r.RemoteAddr},
 		TeamsOmitted: p.TeamsOmitted}
-	if groups, all := access.Views(rs.guard.Tables.Access(), person); !all {
+	groups, all := access.Views(rs.guard.Tables.Access(), person)
+	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
+		groups, all = nil, false // the roles are not known yet
+	}
+	if !all {
 		who.Sees = "groups " + strings.Join(groups, " ")
 		who.Fabric = part{Page: rs.page, readers: rs, person: person, groups: groups}
 	}

@@ -405,3 +405,17 @@ func (q *Queue) Idle() bool {
 	defer q.mu.Unlock()
 	return len(q.queued)+len(q.active)+len(q.timers) == 0
 }
+
+// HasSwept reports whether a key that the sweep added for a record is queued or processed.
+func (q *Queue) HasSwept() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, keys := range []map[Key]Cause{q.active, q.queued, q.again} {
+		for _, why := range keys {
+			if why == Swept || why == SweptWhole {
+				return true
+			}
+		}
+	}
+	return false
+}
