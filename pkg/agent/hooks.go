@@ -88,6 +88,9 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 		at = time.Now()
 	}
 	change := publish.Announcement{Deleted: ev.Action == registry.ActionDelete, Digest: ev.Digest, At: at}
+	if change.Deleted && a.Config.Headquarters() {
+		a.history.NoteDeleted(ev)
+	}
 	_, fallback := registry.IsFallbackTag(ev.Tag)
 	switch k := (work.Key{Repository: ev.Repository, Tag: ev.Tag}); {
 	case fallback:

@@ -15,6 +15,7 @@ type History struct {
 
 	Pushes   Pushes // the last push of each ref
 	Disputed Pushes // since when a ref shows what the catalog contradicts, or is listed and shows nothing
+	deleted  Pushes // when the deletion of a tag, or of "repository@digest", was last reported
 	marker   Marker
 	baseline Baseline
 	Existing Existing

@@ -19,6 +19,12 @@ import (
 // come from Harbor's replication or a backup is no push and no deletion: then the state is forgotten. So what others
 // did meanwhile is neither drift nor a conflict when the mode ends.
 func (k *Keeper) reconcileShadow(ctx context.Context, f *facts) error {
+	if k.Config.Headquarters() && f.ours == "" && f.rec != nil && !f.rec.GetDeleted() &&
+		f.merge.BaseRevision < f.rec.GetRevision() && k.History.DeletionReported(f.rec, f.merge.Own) {
+		// The notification shows that the registry had the image, which this site has not stored or has forgotten.
+		defer k.Queue.Add(f.key)
+		return k.MarkDelivered(f.ref, f.rec, f.since)
+	}
 	v := reconcile.Merge(f.merge)
 	if publishes(v.Action) {
 		if f.why != work.Prompted { // as in decide
@@ -54,16 +60,17 @@ func (k *Keeper) reconcileShadow(ctx context.Context, f *facts) error {
 			v.Reason = "it is missing there"
 		}
 	}
-	would := "would "
+	would := "would deliver " + catalog.TagDigest(f.rec)
+	why := causes.Shadow(would, v.Reason)
 	switch v.Action {
 	case reconcile.Remove, reconcile.Trim:
-		would += "delete the tag"
+		would = "would delete the tag"
+		why = causes.Shadow(would, v.Reason)
 	case reconcile.Report, reconcile.Accept:
-		would += "leave the tag as it is"
-	default:
-		would += "deliver " + catalog.TagDigest(f.rec)
+		would = "would leave the tag as it is"
+		why = causes.New(causes.CauseAccepted, "it stays as it is, also after the shadow mode: "+v.Reason, "")
 	}
-	k.ReportDifference(f.ref, f.rec, f.ours, "accepted", would+": "+v.Reason, causes.Shadow(would, v.Reason))
+	k.ReportDifference(f.ref, f.rec, f.ours, "accepted", would+": "+v.Reason, why)
 	k.lookAgain(f)
 	return nil
 }
@@ -86,25 +93,40 @@ func (k *Keeper) publishShadow(ctx context.Context, f *facts, v reconcile.Verdic
 	if err := k.confirm(ctx, f, v); err != nil {
 		return true, err
 	}
-	restoring := k.Node.Catalog().Deletion(f.ref, k.Config.Site).GetRestore()
 	if v.Action == reconcile.Publish && !slices.Contains(f.rec.GetHistory(), f.ours) {
 		return true, k.publish(ctx, f)
 	}
-	pushed := f.merge.Own && f.ours != "" && f.merge.PushedAt.After(f.rec.GetPublishedAt().AsTime())
-	if !pushed && !restoring && f.merge.Own {
-		if pushed, err = k.showsNewer(ctx, f); err != nil {
-			return true, err
-		}
-	}
+	meant, err := k.changedByUser(ctx, f)
 	switch {
-	case pushed && v.Action == reconcile.Publish:
+	case err != nil:
+		return true, err
+	case meant && v.Action == reconcile.Publish:
 		return true, k.publish(ctx, f)
-	case pushed && !restoring:
+	case meant:
 		return true, k.unpublish(ctx, f)
 	case f.known && !local.IsOld(f.state):
 		return false, k.Store.DeleteRefState(f.ref.String())
 	}
 	return false, nil
+}
+
+// changedByUser reports whether a tag that is gone, or shows an older image again, is known not to come from a backup.
+func (k *Keeper) changedByUser(ctx context.Context, f *facts) (bool, error) {
+	listed := k.Node.Catalog().Deletion(f.ref, k.Config.Site)
+	switch {
+	case listed.GetRestore():
+		return false, nil
+	case f.ours == "" && (listed != nil || k.History.DeletionReported(f.rec, true)): // it was listed for that reason
+		return true, nil
+	case !f.merge.Own:
+		return false, nil
+	case f.ours != "" && f.merge.PushedAt.After(f.rec.GetPublishedAt().AsTime()):
+		return true, nil
+	}
+	if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.ours != "" {
+		return newer, err
+	}
+	return k.History.LeftBlobs(ctx, f.rec)
 }
 
 // showsNewer reports whether the registry still shows something that was published from it later than a record. Then

@@ -1,0 +1,83 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// In shadow mode a registry has no marker. If its newest push is gone, its tags look the same after a deletion
+// and after the restore of a backup. But only a deletion sends a notification, and leaves the blobs behind.
+
+// NoteDeleted notes the notification of a deletion.
+func (h *History) NoteDeleted(ev registry.Event) {
+	key := ev.Repository + ":" + ev.Tag
+	if ev.Tag == "" {
+		key = ev.Repository + "@" + ev.Digest
+	}
+	h.deleted.Add(key, ev.Digest, "", time.Now())
+}
+
+// DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
+// A notification without a digest counts only if the registry is known to have shown the image.
+func (h *History) DeletionReported(rec *catalogv1.Record, shown bool) bool {
+	ref, digest := catalog.RefOf(rec).String(), rec.GetTarget().GetDigest()
+	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
+	for _, d := range []push{h.deleted.Last(ref), h.deleted.Last(rec.GetRepository() + "@" + digest)} {
+		if (d.Digest == digest || d.Digest == "" && shown) && d.At.After(published) && d.At.After(h.Pushes.LastTime(ref)) {
+			return true
+		}
+	}
+	return false
+}
+
+// LeftBlobs reports whether the registry has lost all manifests of a record, and still has all of its blobs. A
+// backup from before the push would lack those that no other image of the repository has.
+func (h *History) LeftBlobs(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+	repo, target := rec.GetRepository(), rec.GetTarget()
+	content, known := h.cachedContent(ctx, target)
+	if !known {
+		return false, nil
+	}
+	for _, m := range content.Manifests {
+		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
+			return false, err
+		}
+	}
+	own := map[string]bool{}
+	for _, b := range content.Blobs {
+		if _, err := h.Registry.StatBlob(ctx, repo, b.GetDigest()); errors.Is(err, registry.ErrNotFound) {
+			return false, nil
+		} else if err != nil {
+			return false, err
+		}
+		own[b.GetDigest()] = true
+	}
+	for other := range h.Node.Catalog().Repository(repo) {
+		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
+			if digest == target.GetDigest() {
+				continue
+			}
+			shared, _ := h.cachedContent(ctx, &catalogv1.Descriptor{Digest: digest})
+			for _, b := range shared.Blobs {
+				delete(own, b.GetDigest())
+			}
+		}
+	}
+	return len(own) > 0, nil
+}
+
+// cachedContent returns everything under a manifest, if the store has all manifests.
+func (h *History) cachedContent(ctx context.Context, root *catalogv1.Descriptor) (registry.Closure, bool) {
+	c, err := registry.PlatformSelector{}.Survey(ctx, func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := h.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	}, root)
+	return c, err == nil
+}
