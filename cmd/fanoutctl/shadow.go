@@ -39,10 +39,11 @@ func (a *app) shadowReportCommand() *cobra.Command {
 		Short: "Show what each rule of Harbor has not delivered, and fanout would",
 		Long: `Show for each replication rule of a Harbor which images differ at its destination from headquarters, what fanout
 would do about them, and which runs of the rule failed. The sites must have joined, in shadow mode. Notes say
-what fanout would do otherwise than the rule.
+what fanout would do otherwise than the rule. The report ends with what fanout would create or delete at
+headquarters, and outside of the rules, when the shadow mode ends.
 
-The exit code is 4 if images differ. It is 3 if none is known to differ, and some were not compared, such as those
-of a site that does not answer.`,
+The exit code is 4 if images of a rule or at headquarters differ. It is 3 if none is known to differ, and some were
+not compared, such as those of a site that does not answer.`,
 		Example: `  fanoutctl shadow report --url https://harbor.example.com
   fanoutctl shadow report --url https://harbor.example.com --since 7d -o json`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
@@ -56,9 +57,10 @@ of a site that does not answer.`,
 					return err
 				}
 				switch {
-				case slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 }):
+				case len(doc.Headquarters) > 0,
+					slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 }):
 					return &exitError{code: exitNotEqual}
-				case slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown }):
+				case len(doc.Notes) > 0, slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown }):
 					return &exitError{code: exitPartial}
 				}
 				return nil
@@ -86,6 +88,12 @@ func shadowReport(ctx context.Context, c *client.Client, h *harbor.Client, since
 	if err := r.describe(ctx, sites); err != nil { // of all groups at once
 		return doc, err
 	}
+	watching := slices.DeleteFunc(r.fabric.members(), func(m view.Member) bool { return m.Mode == "" || m.RegistryType == "none" })
+	for _, m := range watching {
+		if !slices.Contains(sites, m.Site) {
+			sites = append(sites, m.Site)
+		}
+	}
 	pending, err := r.pendingAt(ctx, sites)
 	if err != nil {
 		return doc, err
@@ -106,7 +114,33 @@ func shadowReport(ctx context.Context, c *client.Client, h *harbor.Client, since
 			doc.Deleted = append(doc.Deleted, r.title(t))
 		}
 	}
+	r.addOutsideRules(&doc, watching, pending)
 	return doc, nil
+}
+
+// addOutsideRules adds the differences at sites in shadow mode that no rule lists.
+func (r *replication) addOutsideRules(doc *view.ShadowReport, watching []view.Member, pending map[string]*adminv1.PendingResponse) {
+	listed := map[view.ShadowDifference]bool{}
+	for _, x := range doc.Rules {
+		for _, d := range x.Differences {
+			listed[d] = true
+		}
+	}
+	for _, m := range watching {
+		p := pending[m.Site]
+		rest := slices.DeleteFunc(differencesOf(p), func(d view.ShadowDifference) bool { return listed[d] })
+		if r.fabric.below(m.Site) {
+			doc.Others = append(doc.Others, rest...)
+			continue
+		}
+		doc.Headquarters = append(doc.Headquarters, rest...)
+		if text := doubt(m); text != "" {
+			doc.Notes = append(doc.Notes, text)
+		}
+		if p.GetRefsTotal() > uint64(len(p.GetRefs())) {
+			doc.Notes = append(doc.Notes, m.Site+" has more differences than it reports")
+		}
+	}
 }
 
 // compare returns what the sites of a rule do not show as headquarters does, as far as the rule selects it.
@@ -129,7 +163,11 @@ func (r *replication) compare(ctx context.Context, x rule, pending map[string]*a
 		}
 	}
 	for _, site := range x.sites {
-		out.Differences = append(out.Differences, differencesOf(pending[site], x)...)
+		for _, d := range differencesOf(pending[site]) {
+			if ref, err := catalog.ParseRef(d.Ref); err == nil && x.Repository(ref.Repository) && x.Tag(ref.Tag) {
+				out.Differences = append(out.Differences, d)
+			}
+		}
 		out.Partial = out.Partial || pending[site].GetRefsTotal() > uint64(len(pending[site].GetRefs()))
 	}
 	if !x.ByLabel() || len(out.Differences) == 0 {
@@ -245,16 +283,17 @@ func (r *replication) pendingAt(ctx context.Context, sites []string) (map[string
 	g.SetLimit(compareAtOnce)
 	for i, site := range sites {
 		g.Go(func() error {
-			err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PendingResponse], error) {
-				return r.agents.Pending(ctx, &adminv1.PendingRequest{Site: site})
+			arrived := uint64(0)
+			return each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PendingResponse], error) {
+				return r.agents.Pending(ctx, &adminv1.PendingRequest{Site: site, All: true})
 			}, func(p *adminv1.PendingResponse) error {
+				listed := len(p.GetRefs())
+				r.lookNow(ctx, p)
+				arrived += uint64(listed - len(p.GetRefs()))
+				p.Refs, p.RefsTotal = append(all[i].GetRefs(), p.GetRefs()...), p.GetRefsTotal()-min(arrived, p.GetRefsTotal())
 				all[i] = p
 				return nil
 			})
-			if err == nil && all[i] != nil {
-				r.lookNow(ctx, all[i])
-			}
-			return err
 		})
 	}
 	if err := g.Wait(); err != nil {
@@ -273,7 +312,7 @@ func (r *replication) lookNow(ctx context.Context, p *adminv1.PendingResponse) {
 	const most = 1000 // refs in a request
 	req := &adminv1.ReceiptsRequest{Site: p.GetSite(), Nonce: []byte(rand.Text())}
 	for _, x := range p.GetRefs()[:min(len(p.GetRefs()), most)] {
-		if x.GetAt().GetDigest() != x.GetAt().GetWant() {
+		if at := x.GetAt(); at.GetDigest() != at.GetWant() || at.GetDigest() == "" { // of very many, it is not reported
 			req.Refs = append(req.Refs, x.GetRef())
 		}
 	}
@@ -290,21 +329,18 @@ func (r *replication) lookNow(ctx context.Context, p *adminv1.PendingResponse) {
 			shown[x.GetRef()] = x.GetShown()
 		}
 	}
-	listed := len(p.GetRefs())
 	p.Refs = slices.DeleteFunc(p.GetRefs(), func(x *adminv1.PendingAtSite) bool {
 		now, asked := shown[x.GetRef()]
+		if asked && x.GetAt() != nil {
+			x.At.Digest = now
+		}
 		return asked && now == x.GetAt().GetWant()
 	})
-	p.RefsTotal -= uint64(listed - len(p.GetRefs()))
 }
 
-// differencesOf returns the images of a rule that a site does not show as the catalog says.
-func differencesOf(p *adminv1.PendingResponse, x rule) (out []view.ShadowDifference) {
+// differencesOf returns the images that a site does not show as the catalog says.
+func differencesOf(p *adminv1.PendingResponse) (out []view.ShadowDifference) {
 	for _, r := range p.GetRefs() {
-		ref, err := catalog.ParseRef(r.GetRef())
-		if err != nil || !x.Repository(ref.Repository) || !x.Tag(ref.Tag) {
-			continue
-		}
 		out = append(out, view.ShadowDifference{Ref: r.GetRef(), Site: p.GetSite(), Digest: r.GetAt().GetDigest(), Want: r.GetAt().GetWant(),
 			Reason: r.GetAt().GetReason()})
 	}

@@ -106,6 +106,12 @@ type ShadowReport struct {
 	Rules         []ShadowRule `json:"rules"`
 	// Deleted are rules that Harbor does not have any more, and in whose place fanout still delivers.
 	Deleted []string `json:"deleted,omitempty"`
+	// Headquarters are the differences at its own sites that no rule lists, and Others those at the other sites
+	// in shadow mode. fanout acts on them when the mode ends.
+	Headquarters []ShadowDifference `json:"headquarters,omitempty"`
+	Others       []ShadowDifference `json:"others,omitempty"`
+	// Notes say why Headquarters may be incomplete.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // ShadowRule compares the destination of a replication rule with headquarters.
@@ -162,11 +168,42 @@ func (d ShadowReport) Text(s Style) string {
 	if len(parts) == 0 {
 		parts = []string{"This Harbor has no replication rules.\n"}
 	}
+	if len(d.Headquarters) > 0 {
+		parts = append(parts, "At headquarters, when the shadow mode ends:\n"+differenceTable(s, d.Headquarters))
+	}
+	for _, note := range d.Notes {
+		parts = append(parts, "Not all was compared at headquarters: "+Clean(note)+"\n")
+	}
+	if len(d.Others) > 0 {
+		parts = append(parts, d.othersText(s))
+	}
 	if len(d.Deleted) > 0 {
 		parts = append(parts, "fanout still delivers in place of rules that were deleted in Harbor: "+Clean(strings.Join(d.Deleted, ", "))+
 			".\nTo end that, use fanoutctl harbor cutover with their names and --undo.\n")
 	}
 	return strings.Join(parts, "\n")
+}
+
+// othersText lists the tags that would be moved or deleted. It only counts new ones, which may be all images at
+// all sites.
+func (d ShadowReport) othersText(s Style) string {
+	text := "Outside of these rules, when the shadow mode ends:\n"
+	existing := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
+	if len(existing) > 0 {
+		text += differenceTable(s, existing)
+	}
+	if n := len(d.Others) - len(existing); n > 0 {
+		text += "The sites lack " + plural(n, "tag") + " that no rule sends. -o json lists them under \"others\".\n"
+	}
+	return text
+}
+
+func differenceTable(s Style, list []ShadowDifference) string {
+	var rows [][]cell
+	for _, x := range list {
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(cmp.Or(shortDigest(x.Digest), "missing")), plain(x.Reason)})
+	}
+	return table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows)
 }
 
 func (r ShadowRule) text(s Style) string {
@@ -191,11 +228,7 @@ func (r ShadowRule) text(s Style) string {
 	case len(r.Differences) == 0:
 		b.WriteString("All images are as at headquarters.\n")
 	default:
-		var rows [][]cell
-		for _, x := range r.Differences {
-			rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(cmp.Or(shortDigest(x.Digest), "missing")), plain(x.Reason)})
-		}
-		b.WriteString(table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows))
+		b.WriteString(differenceTable(s, r.Differences))
 	}
 	if r.Partial {
 		b.WriteString("There are more: the list is shortened.\n")

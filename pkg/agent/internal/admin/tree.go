@@ -13,6 +13,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -131,6 +132,9 @@ func (p *Parts) describePending(site string, refs []catalog.Ref) *adminv1.Pendin
 			overview.FillReported(at, pending)
 		default:
 			continue
+		}
+		if at.GetState() == "unsubscribed" && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
+			overview.FillReported(at, pending)
 		}
 		if s := at.GetState(); s != "delivered" && s != "unsubscribed" || pending.GetReferrers() {
 			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
