@@ -34,6 +34,8 @@ type shadowed struct {
 	province *adminv1.TreeMember
 	images   []string
 	pending  []string
+	// lost are refs that hq-a lacks. With any, it is in shadow mode, and sends each in a response of its own.
+	lost []string
 	// demand is what the group of gd-a subscribes to, and keep how many tags it keeps; nil and 0: all.
 	demand []string
 	keep   uint32
@@ -80,6 +82,9 @@ func (s *shadowed) Tree(_ *adminv1.TreeRequest, stream grpc.ServerStreamingServe
 	}
 	groups := []*adminv1.TreeGroup{{Group: "hq", Members: []*adminv1.TreeMember{{Site: "hq-a", State: "synced", Registry: s.central}}},
 		{Group: "hq/gd", Parent: "hq", Members: []*adminv1.TreeMember{gd}}}
+	if len(s.lost) > 0 {
+		groups[0].Members[0].Shadow = &treev1.Shadow{}
+	}
 	if s.province != nil {
 		groups = append(groups, &adminv1.TreeGroup{Group: "hq/south", Parent: "hq", Members: []*adminv1.TreeMember{s.province}})
 	}
@@ -128,7 +133,17 @@ func (s *shadowed) TakeOver(_ context.Context, r *adminv1.TakeOverRequest) (*adm
 	return &adminv1.TakeOverResponse{}, nil
 }
 
-func (s *shadowed) Pending(_ *adminv1.PendingRequest, stream grpc.ServerStreamingServer[adminv1.PendingResponse]) error {
+func (s *shadowed) Pending(req *adminv1.PendingRequest, stream grpc.ServerStreamingServer[adminv1.PendingResponse]) error {
+	if req.GetSite() == "hq-a" {
+		for _, ref := range s.lost {
+			at := &adminv1.SiteRef{State: "accepted", Want: digestA, Reason: "would deliver " + ref}
+			if err := stream.Send(&adminv1.PendingResponse{Site: "hq-a", RefsTotal: uint64(len(s.lost)),
+				Refs: []*adminv1.PendingAtSite{{Ref: ref, At: at}}}); err != nil || !req.GetAll() {
+				return err
+			}
+		}
+		return nil
+	}
 	r := &adminv1.PendingResponse{Site: "gd-a", RefsTotal: uint64(len(s.pending))}
 	for _, ref := range s.pending {
 		at := &adminv1.SiteRef{Site: "gd-a", State: "accepted", Reason: "would deliver " + ref}

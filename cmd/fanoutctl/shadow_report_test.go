@@ -120,3 +120,22 @@ func TestShadowReport(t *testing.T) {
 		t.Errorf("nothing is missing: %+v", r)
 	}
 }
+
+// TestShadowReport_OutsideRules: the report has what fanout would create at headquarters, and where no rule sends.
+func TestShadowReport_OutsideRules(t *testing.T) {
+	t.Parallel()
+	_, _, fabric, run := newShadowed(t, harbortest.Rule{})
+	fabric.pending = []string{"base/os:1"}
+	if r := run("shadow", "report"); r.code != 0 || !strings.Contains(r.out, "The sites lack 1 tag that no rule sends") {
+		t.Errorf("%+v", r)
+	}
+	fabric.lost = []string{"app/oops:leak", "app/oops:more"}
+	r := run("shadow", "report")
+	if r.code != exitNotEqual || !strings.Contains(r.out, "At headquarters") || strings.Contains(r.out, "Not all") ||
+		!strings.Contains(r.out, "would deliver app/oops:leak") || !strings.Contains(r.out, "would deliver app/oops:more") {
+		t.Errorf("%+v", r)
+	}
+	if r := run("shadow", "report", "-o", "json"); !strings.Contains(r.out, "base/os:1") || !strings.Contains(r.out, `"headquarters": [`) {
+		t.Errorf("%+v", r)
+	}
+}

@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
-// sum returns the sum of a counter over the series whose first label has a value, or over all series if
-// value is empty.
+// sum returns the sum of a counter or gauge over the series whose first label has a value, or over all series
+// if value is empty.
 func (l *live) sum(name, value string) (sum int64) {
 	l.t.Helper()
 	families, err := l.Metrics.Gather()
@@ -22,7 +22,7 @@ func (l *live) sum(name, value string) (sum int64) {
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name && (value == "" || m.GetLabel()[0].GetValue() == value) {
-				sum += int64(m.GetCounter().GetValue())
+				sum += int64(m.GetCounter().GetValue() + m.GetGauge().GetValue())
 			}
 		}
 	}

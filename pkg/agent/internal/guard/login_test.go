@@ -54,3 +54,16 @@ func TestLogin_Follow(t *testing.T) {
 		}
 	})
 }
+
+// TestLogin_RolesNotKnown: while the table of roles may be out of date, it lets no user in.
+func TestLogin_RolesNotKnown(t *testing.T) {
+	for _, want := range []codes.Code{codes.Unavailable, codes.OK} {
+		g := &Guard{Group: "hq", Way: Login, Tables: open{}, Ready: func() error { return status.Error(want, "starting") }}
+		ctx := WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
+		err := g.stream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
+			func(_ any, s grpc.ServerStream) error { return s.RecvMsg(&adminv1.TreeRequest{}) })
+		if status.Code(err) != want {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}

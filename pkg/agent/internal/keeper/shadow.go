@@ -19,10 +19,8 @@ import (
 // come from Harbor's replication or a backup is no push and no deletion: then the state is forgotten. So what others
 // did meanwhile is neither drift nor a conflict when the mode ends.
 func (k *Keeper) reconcileShadow(ctx context.Context, f *facts) error {
-	if k.Config.Headquarters() && f.ours == "" && f.rec != nil && !f.rec.GetDeleted() &&
-		f.merge.BaseRevision < f.rec.GetRevision() && k.History.DeletionReported(f.rec, f.merge.Own) {
-		// The notification shows that the registry had the image, which this site has not stored or has forgotten.
-		defer k.Queue.Add(f.key)
+	if k.deletedUnseen(f) {
+		defer k.Queue.Add(f.key) // with this state, the merge finds the deletion
 		return k.MarkDelivered(f.ref, f.rec, f.since)
 	}
 	v := reconcile.Merge(f.merge)
@@ -73,6 +71,14 @@ func (k *Keeper) reconcileShadow(ctx context.Context, f *facts) error {
 	k.ReportDifference(f.ref, f.rec, f.ours, "accepted", would+": "+v.Reason, why)
 	k.lookAgain(f)
 	return nil
+}
+
+// deletedUnseen reports whether a registry of headquarters has reported the deletion of an image of which this site
+// has not stored that it was there, or has forgotten it.
+func (k *Keeper) deletedUnseen(f *facts) bool {
+	return k.Config.Headquarters() && f.ours == "" && f.rec != nil && !f.rec.GetDeleted() &&
+		f.merge.BaseRevision < f.rec.GetRevision() && k.History.DeletionReported(f.rec, f.merge.Own) &&
+		!k.Node.Catalog().Deletion(f.ref, k.Config.Site).GetRestore()
 }
 
 // lookAgain lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the

@@ -1,0 +1,101 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+)
+
+// stateAt returns the state of a ref at a site, as this root reports it.
+func (l *live) stateAt(ref, site string) *adminv1.SiteRef {
+	view := l.Node.Health(at(ref))
+	raw, _ := l.Record(at(ref))
+	if h := overview.FindSite(view, site); h != nil && raw != nil {
+		return l.overview.SiteRef(view, h, at(ref), raw)
+	}
+	return nil
+}
+
+func (l *live) reportsAt(ref, site, state string) {
+	l.t.Helper()
+	waitFor(l.t, ref+" is "+state+" at "+site, func() error {
+		if s := l.stateAt(ref, site); s.GetState() != state {
+			return fmt.Errorf("it is %v", s)
+		}
+		return nil
+	})
+}
+
+// TestManyPending: headquarters knows each ref of a site that lacks more than it lists, and how many they are.
+func TestManyPending(t *testing.T) {
+	t.Parallel()
+	const many = 1010
+	gates := map[string]*gate{"hq/gd": newGate(t, embeddedRegistry(t))}
+	sites := runTreeWith(t, gates, map[string]string{"hq/gd": "mode: shadow\n"}, "hq", "hq/gd")
+	hq := sites["hq"]
+	central, province := newCounting(t, "http://"+hq.reg), newCounting(t, "http://"+sites["hq/gd"].reg)
+	for _, c := range []*counting{province, central} {
+		c.put(t, "app/first", "1", note("first"))
+	}
+	hq.reportsAt("app/first:1", "s1", "delivered")
+	province.put(t, "old/app0", "0", note("another"))
+	for i := range many {
+		central.put(t, fmt.Sprint("old/app", i%10), fmt.Sprint(i), note("old"))
+	}
+	waitFor(t, "the tree has the numbers", func() error {
+		m := hq.overview.Tree("hq/gd").GetGroups()[0].GetMembers()[0]
+		if m.GetState() != "synced" || m.GetAcceptedMissing() != many-1 || m.GetAcceptedChanged() != 1 {
+			return fmt.Errorf("%v", m)
+		}
+		return nil
+	})
+	if n := hq.sum("fanout_site_accepted_refs", "missing"); n != many-1 {
+		t.Errorf("the metric has %d", n)
+	}
+	if s := hq.stateAt("app/first:1", "s1"); s.GetState() != "delivered" {
+		t.Errorf("the oldest ref: %v", s)
+	}
+	all := &sent[adminv1.PendingResponse]{ctx: t.Context()}
+	if err := (&admin.Server{Parts: hq.admin, Local: true}).Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all); err != nil {
+		t.Fatal(err)
+	}
+	var refs []*adminv1.PendingAtSite
+	for _, r := range all.all {
+		refs = append(refs, r.GetRefs()...)
+	}
+	if len(refs) != many {
+		t.Errorf("%d refs are listed", len(refs))
+	}
+	for _, r := range refs {
+		if r.GetAt().GetState() != "accepted" || !strings.HasPrefix(r.GetAt().GetReason(), "would deliver sha256:") {
+			t.Fatal(r)
+		}
+	}
+}
+
+// TestAccepted_NewRecord: a difference is accepted for one record. A command that waits for the next one does
+// not end because of it.
+func TestAccepted_NewRecord(t *testing.T) {
+	t.Parallel()
+	hq := runTree(t, nil, "hq")["hq"]
+	hq.push("app/web:1")
+	hq.reportsAt("app/web:1", "s0", "delivered")
+	ref := at("app/web:1")
+	raw, _ := hq.Record(ref)
+	hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
+	hq.reportsAt("app/web:1", "s0", "accepted")
+	behind := &treev1.SiteHealth{Site: "s0", Group: "hq", State: "synced", Revision: raw.GetRevision() - 1}
+	if s := hq.overview.SiteRef(hq.Node.Health(ref), behind, ref, raw); s.GetState() != "waiting" {
+		t.Errorf("before the site has the record: %v", s)
+	}
+	hq.Progress.Want(ref, raw.GetRevision()+1)
+	if p := hq.Progress.Get(ref); p.GetState() != "waiting" {
+		t.Errorf("before the site has decided on it: %v", p)
+	}
+}

@@ -1,0 +1,98 @@
+package agent
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// TestRestart_RegistryLostImages: a site whose registry lost an image while the agent was down is not synced
+// until the image is back. Its first sweep finds that.
+func TestRestart_RegistryLostImages(t *testing.T) {
+	t.Parallel()
+	hq := runTree(t, nil, "hq")["hq"]
+	direct := embeddedRegistry(t)
+	g := newGate(t, direct)
+	m := newMaster(t, g.url, "")
+	m.cfg.Group, m.cfg.Fabric.Parents, m.cfg.Sweep.Interval = "hq/gd", []string{hq.Config.Fabric.Listen}, time.Hour
+	m.start().ready()
+	digest := hq.push("app/web:1")
+	hq.reportsAt("app/web:1", m.cfg.Site, "delivered")
+	m.stop()
+	client, err := registry.New(registry.Config{URL: direct})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.CloseIdle()
+	if err := client.DeleteTag(t.Context(), "app/web", "1"); err != nil {
+		t.Fatal(err)
+	}
+
+	answer := make(chan struct{})
+	g.refuses(func(r *http.Request) bool {
+		if strings.HasPrefix(r.URL.Path, "/v2/app/web/") {
+			select {
+			case <-answer:
+			case <-r.Context().Done():
+			}
+		}
+		return false
+	})
+	m.start()
+	state := func(want string) func() error {
+		return func() error {
+			h := m.Node.Health().Sites[0]
+			if h.GetState() == "synced" {
+				if d, err := client.Resolve(t.Context(), "app/web", "1"); err != nil || d.GetDigest() != digest {
+					t.Fatalf("it is synced, and its registry shows %v: %v", d, err)
+				}
+			}
+			if h.GetState() != want {
+				return fmt.Errorf("%v", h)
+			}
+			return nil
+		}
+	}
+	waitFor(t, "the sweep is waited for", state("syncing"))
+	close(answer)
+	waitFor(t, "the image is back", state("synced"))
+}
+
+// TestRestart_BeforeReplay: an agent that has not replayed its log answers nothing from its empty catalog.
+func TestRestart_BeforeReplay(t *testing.T) {
+	t.Parallel()
+	a, err := New(newMaster(t, embeddedRegistry(t), "").cfg, testOptions())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer a.Close()
+	s := &admin.Server{Parts: a.admin, Local: true}
+	for name, err := range map[string]error{
+		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &sent[adminv1.ImagesResponse]{ctx: t.Context()}),
+		"roles":          a.guard(guard.Fabric).Ready(),
+	} {
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	families, err := a.Metrics.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range families {
+		if f.GetName() == "fanout_conflicts" || f.GetName() == "fanout_deletions_held" {
+			t.Errorf("it reports %v", f)
+		}
+	}
+}
