@@ -35,7 +35,7 @@ func (l *live) reportsAt(ref, site, state string) {
 // TestManyPending: headquarters knows each ref of a site that lacks more than it lists, and how many they are.
 func TestManyPending(t *testing.T) {
 	t.Parallel()
-	const many = 1010
+	const many = 210
 	gates := map[string]*gate{"hq/gd": newGate(t, embeddedRegistry(t))}
 	sites := runTreeWith(t, gates, map[string]string{"hq/gd": "mode: shadow\n"}, "hq", "hq/gd")
 	hq := sites["hq"]

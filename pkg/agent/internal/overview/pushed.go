@@ -118,7 +118,8 @@ func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
 		return nil
 	}
 	for _, h := range o.Node.Health().Sites {
-		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && !IsSilent(h) {
+		answers := !IsSilent(h) || h.GetSite() == o.Config.Site // just after a start, its own report lags behind
+		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && answers {
 			sites = append(sites, h)
 		}
 	}
