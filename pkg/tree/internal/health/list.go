@@ -22,7 +22,7 @@ const (
 	// of earlier releases read no index, and know only these.
 	maxOldest = 1000
 	// briefReason is the reason of a ref whose details are not reported.
-	briefReason = "one of many; 'fanoutctl why' has the details"
+	briefReason = "one of many, see 'fanoutctl why'"
 )
 
 // ownRef is a pending ref of this site.
