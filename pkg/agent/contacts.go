@@ -33,6 +33,7 @@ type contactReporter struct {
 	group   string
 	members contacts
 	groups  contacts
+	clones  map[string]bool // the reasons of those that were reported
 }
 
 // contacts has the members or groups without contact, by name.
@@ -98,6 +99,15 @@ func (r *contactReporter) update(view tree.HealthView, now time.Time) {
 		}
 	}
 	r.groups.keep(exist)
+	clones := map[string]bool{}
+	for _, h := range view.Sites {
+		if reason := h.GetReason(); tree.Cloned(h) && !clones[reason] {
+			if clones[reason] = true; !r.clones[reason] {
+				r.events.Warning("SiteCloned", "", reason)
+			}
+		}
+	}
+	r.clones = clones
 }
 
 type attachedGroup struct {

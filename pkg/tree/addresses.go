@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -154,17 +155,9 @@ func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyRes
 	return id
 }
 
-// namesake returns the agent that answers at the address of the caller's site, if that is not the caller itself.
-func (n *Node) namesake(ctx context.Context, caller *treev1.RaftHello) *treev1.IdentifyResponse {
-	for _, s := range n.Servers() {
-		if s.Site != caller.GetSite() {
-			continue
-		}
-		if id := n.probe(ctx, s.Addr, s.Site); id != nil && id.GetRun() != caller.GetRun() {
-			return id
-		}
-	}
-	return nil
+// advertisedIn returns the raft address of a caller. An older agent names it only when it asks to join.
+func advertisedIn(h *treev1.RaftHello) string {
+	return cmp.Or(h.GetRaftAddress(), h.GetJoin().GetMember().GetRaftAddress())
 }
 
 // storeAddresses writes the current addresses of the servers to raft's configuration. No server's vote changes.

@@ -39,8 +39,8 @@ func (a *attachClient) run() {
 	ctx := a.l.ctx
 	defer a.set(func() { a.group, a.foreignEpoch = "", "" })
 	refusals, away := backoff{limit: cfg.Timeouts.Backoff}, backoff{limit: cfg.Timeouts.Away}
-	// If two agents are each the root of a group with the same path, they replace each other's stream for
-	// ever: slow them down.
+	// At an older parent, two roots of a group with the same path replace each other's stream again and again:
+	// slow them down.
 	replaced := backoff{limit: cfg.Timeouts.Backoff}
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
@@ -224,7 +224,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	wg.Go(func() { routes.run(h.ctx) })
 	wg.Go(func() { h.watch(n.cfg.Timeouts.Silence) })
 	wg.Go(func() { a.watchDemand(h, hello.GetDemand()) })
-	wg.Go(func() { a.keepTunnel(h, addr) })
+	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
 	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
 	wg.Go(func() { a.keepSigned(h, conn) })
@@ -248,6 +248,7 @@ func (a *attachClient) hello() *treev1.Hello {
 		Group: n.cfg.Group, Site: n.cfg.Site, Version: n.cfg.Version, Labels: snap.Settings().GetLabels(),
 		Position: snap.Reached(), Demand: n.demand(),
 		Accepted: snap.Accepted(), Progress: snap.Progress(),
+		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(),
 	}
 }
 
@@ -285,6 +286,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.l.n.metrics.attachments.Inc()
 	a.l.n.log.Info("attached to a parent", "parent", w.GetGroup(), "peer", w.GetSite(), "address", addr,
 		"fallback", fallback)
+	a.heartbeat.Store(0)
 	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
 		a.group, a.state, a.reason, a.foreignEpoch = w.GetGroup(), "", "", ""
@@ -312,7 +314,10 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	defer tick.Stop()
 	var c health.Cursor
 	for {
-		ack := &treev1.Ack{Position: a.l.n.Catalog().Position()}
+		a.l.mu.Lock()
+		children := uint32(len(a.l.children))
+		a.l.mu.Unlock()
+		ack := &treev1.Ack{Position: a.l.n.Catalog().Position(), Heartbeat: a.heartbeat.Load(), Children: children}
 		if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}); err != nil {
 			return err
 		}

@@ -51,6 +51,10 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			h.touch()
 			a.acked.Notify()
 		case *treev1.AttachResponse_Heartbeat:
+			if a.heartbeat.Swap(k.Heartbeat.GetNumber()) == 0 && k.Heartbeat.GetNumber() > 0 {
+				a.acked.Notify() // so that a clone is noticed before its reports count for long
+			}
+			a.noteCloned(k.Heartbeat.GetCloned())
 			a.noteHead(k.Heartbeat.GetHead())
 			a.l.n.trust.note(k.Heartbeat.GetTrust())
 			a.checkParentBehind(w, k.Heartbeat.GetPosition())

@@ -21,14 +21,18 @@ type attachServerStream = grpc.BidiStreamingServer[treev1.AttachRequest, treev1.
 
 // child is a group that is attached to this one.
 type child struct {
-	group  string
-	site   string // of its root
-	known  bool   // the site is known as one of the group's
-	demand *catalogv1.Scope
-	src    *health.Source
-	stream *liveStream
-	// tunnel to the child's root; nil if there is none. Guarded by leadership.mu.
-	tunnel *tunnel
+	claimant // its root
+	group    string
+	id       string // of the stream; "" with an older agent
+	known    bool   // the site is known as one of the group's
+	demand   *catalogv1.Scope
+	src      *health.Source
+	stream   *liveStream
+	// The rest is guarded by leadership.mu.
+	tunnel    *tunnel  // to the child's root; nil if there is none
+	rivals    []*rival // earlier streams of the group, the newest first
+	confirmed uint64   // the number of the last heartbeat that it has confirmed
+	below     uint32   // how many groups are attached to it
 }
 
 // Attach implements the tree service.
@@ -65,6 +69,7 @@ func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err e
 	l.n.log.Info("a group attached", "child", c.group, "peer", hello.GetSite(),
 		"revision", hello.GetPosition().GetRevision())
 	defer l.superviseNewcomer(c)()
+	l.inheritClone(hello)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer func() { h.cancel(err) }() // with the cause, which the child receives and the log shows
@@ -78,7 +83,11 @@ func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err e
 		}
 		switch k := req.GetKind().(type) {
 		case *treev1.AttachRequest_Ack:
+			l.noteAck(c, k.Ack)
 		case *treev1.AttachRequest_Health:
+			if !l.isNewest(c) {
+				continue
+			}
 			ignored, err := l.table.Merge(c.src, k.Health)
 			if err != nil {
 				return err
@@ -102,7 +111,8 @@ func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
 	case h == nil:
 		return message.Errorf("the first message is not a hello")
 	case !message.ValidText(h.GetGroup(), h.GetSite(), h.GetVersion(), h.GetPosition().GetEpoch(),
-		h.GetPosition().GetScope(), h.GetAccepted()) || len(h.GetPosition().GetSum()) > 64:
+		h.GetPosition().GetScope(), h.GetAccepted(), h.GetStream(), h.GetFabricAddress()) ||
+		len(h.GetPosition().GetSum()) > 64:
 		return message.Errorf("malformed hello")
 	case h.GetSite() == "":
 		return message.Errorf("a hello without a site")
@@ -124,7 +134,8 @@ func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error
 	if err != nil {
 		return nil, err
 	}
-	c := &child{group: group, site: site, known: known, demand: hello.GetDemand(),
+	c := &child{claimant: claimant{site: site, addr: hello.GetFabricAddress(), from: callerHost(h.ctx)},
+		group: group, id: hello.GetStream(), known: known, demand: hello.GetDemand(),
 		src: l.table.JoinChild(group, site, known), stream: h}
 	l.mu.Lock()
 	old := l.children[group]
@@ -132,20 +143,31 @@ func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error
 		l.mu.Unlock()
 		return nil, refuseNewcomer(group, site, old.site)
 	}
-	l.children[group] = c
+	if l.children[group] = c; old != nil {
+		l.replaceChild(old, c)
+	}
 	l.n.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
 	if old != nil {
-		old.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, group))
+		l.table.Leave(old.src, "no contact with the root of "+group)
 	}
 	return c, nil
+}
+
+// isNewest reports whether a stream is the one that speaks for its group.
+func (l *leadership) isNewest(c *child) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.children[c.group] == c
 }
 
 // removeChild ends the attachment of a child whose stream has ended.
 func (l *leadership) removeChild(c *child, cause error) {
 	l.mu.Lock()
 	var above []*child
-	if l.children[c.group] == c {
+	newest := l.children[c.group] == c
+	l.dropRival(c)
+	if newest {
 		delete(l.children, c.group)
 		for _, other := range l.children {
 			if grouppath.Below(c.group, other.group) {
@@ -156,7 +178,9 @@ func (l *leadership) removeChild(c *child, cause error) {
 	l.n.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
 	reason, level := "no contact with the root of "+c.group, slog.LevelInfo
-	if isRefusal(cause) {
+	if !newest {
+		level = slog.LevelDebug // the group is still attached
+	} else if isRefusal(cause) {
 		reason, level = fmt.Sprintf("%s; this root closed its stream: %s", reason, wording.Of(cause)),
 			slog.LevelWarn
 	}

@@ -279,6 +279,7 @@ func (s *childSender) heartbeat() error {
 			Position: snap.Position(), Time: timestamppb.Now(), Head: s.l.head(), Freezes: s.freezes,
 			CutOff: s.l.attach.currentCutOff(), Unpublished: s.changedUnpublished(),
 			Access: s.changedAccess(), Trust: s.changedTrust(),
+			Number: s.l.heartbeats.Add(1), Cloned: s.l.clonedReason(s.group),
 		}}})
 }
 

@@ -63,6 +63,8 @@ type site struct {
 	old         bool                  // runs the first release, which has no feature levels
 	full        atomic.Bool           // writes to the raft log fail because the disk is full
 	fails       func(*tree.Node) bool // makes writes fail depending on the state; set before start
+	// The name of its data directory; empty: that of the site.
+	disk string
 	// Its advertised fabric address; empty: the one at which it listens.
 	tells string
 	// Maps addresses that this site dials to others; guarded by the fabric's lock.
@@ -154,7 +156,7 @@ func (s *site) start() {
 	t.Helper()
 	cfg := s.cfg
 	cfg.Incarnation = fmt.Sprintf("i%d", s.incarnation)
-	cfg.DataDir = filepath.Join(s.f.dir, cfg.Site)
+	cfg.DataDir = filepath.Join(s.f.dir, cmp.Or(s.disk, cfg.Site))
 	s.reg = prometheus.NewRegistry()
 	cfg.Registerer = s.reg
 	if os.Getenv("TREE_LOG") != "" {

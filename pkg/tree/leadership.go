@@ -44,6 +44,8 @@ type leadership struct {
 	group         *health.Source // this root's reports on its own group
 	attach        *attachClient
 	roster        atomic.Pointer[treev1.Roster]
+	// heartbeats counts those that were sent to children.
+	heartbeats atomic.Uint64
 	// wake triggers reconcile.
 	wake notify.Notifier
 	// joined triggers membership.
@@ -64,6 +66,7 @@ type leadership struct {
 	children  map[string]*child
 	joins     map[string]*catalogv1.Member
 	claims    map[string]*claim // by child group
+	clones    map[string]clone  // by site of this group, or by child group
 }
 
 // leadWhenElected runs a leadership for each term in which raft elects this member.
@@ -98,7 +101,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 		n: n, raft: r, done: make(chan struct{}), began: time.Now(), proposals: make(chan *proposal),
 		confirmations: make(chan chan error), table: health.NewTable(n.memberSite),
 		followers: map[string]*follower{}, children: map[string]*child{}, joins: map[string]*catalogv1.Member{},
-		claims: map[string]*claim{}, refused: map[string]bool{},
+		claims: map[string]*claim{}, clones: map[string]clone{}, refused: map[string]bool{},
 		membersLock: make(chan struct{}, 1), demandLock: make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)

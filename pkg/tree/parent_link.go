@@ -27,6 +27,8 @@ type attachClient struct {
 	patience time.Duration
 	l        *leadership
 	head     atomic.Uint64
+	// heartbeat is the number of the last one on the current stream.
+	heartbeat atomic.Uint64
 	// acked triggers an acknowledgement to the parent.
 	acked notify.Notifier
 
@@ -36,6 +38,7 @@ type attachClient struct {
 	state        string // of the link, as shown in health
 	reason       string
 	foreignEpoch string // the foreign epoch that the parent has; "" if it has none
+	cloned       string // what the parent said last about clones of this group's root
 	// detached is since when the group has had no parent; zero while it has one.
 	detached time.Time
 	// attached is when the group last attached to a parent.

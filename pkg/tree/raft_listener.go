@@ -1,7 +1,6 @@
 package tree
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -204,11 +203,8 @@ func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
 	if err != nil {
 		return err
 	}
-	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): h.GetRaftAddress()})
-	if other := l.n.namesake(ctx, h); other != nil && other.GetIncarnation() == h.GetIncarnation() {
-		return refused("the caller is a copy of site %s, which answers at its address", h.GetSite())
-	}
-	return nil
+	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): advertisedIn(h)})
+	return l.n.refuseNamesake(ctx, h)
 }
 
 // answer returns the response to a hello that doesn't open a channel.
@@ -216,8 +212,7 @@ func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.
 	if err := l.n.authorizeMember(ctx, h.GetGroup(), h.GetSite()); err != nil {
 		return &treev1.RaftReply{Refusal: err.Error(), Removed: errors.Is(err, ErrRemoved)}
 	}
-	l.n.book.hear(h.GetSite(), map[string]string{
-		h.GetSite(): cmp.Or(h.GetRaftAddress(), h.GetJoin().GetMember().GetRaftAddress())})
+	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): advertisedIn(h)})
 	switch {
 	case h.GetIdentify() != nil:
 		return &treev1.RaftReply{Identify: l.n.identity()}
@@ -226,7 +221,11 @@ func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.
 		if m.GetSite() != h.GetSite() || m.GetIncarnation() != h.GetIncarnation() {
 			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
 		}
-		if err := l.n.acceptJoin(h.GetJoin()); err != nil {
+		err := l.n.refuseNamesake(ctx, h)
+		if err == nil {
+			err = l.n.acceptJoin(h.GetJoin())
+		}
+		if err != nil {
 			return &treev1.RaftReply{Refusal: err.Error()}
 		}
 		return &treev1.RaftReply{Join: &treev1.JoinResponse{Accepted: true}}

@@ -46,6 +46,8 @@ type Roster struct {
 	Unpublished *treev1.Unpublished
 	// Split names the members whose states differ without a majority for either; "" if none are known.
 	Split string
+	// Cloned names two agents that claim to be one member of this group; "" if none are known.
+	Cloned string
 	// IsRoot and IsCarrier describe this site.
 	IsRoot, IsCarrier bool
 }
@@ -57,7 +59,7 @@ func (n *Node) Roster() Roster {
 		Carrier: told.GetCarrier(), Parents: peers(told.GetParents(), ""),
 		Members: peers(told.GetMembers(), n.cfg.Site), Parent: told.GetParent(),
 		Head: max(told.GetHead(), n.Catalog().Position().GetRevision()), IsRoot: n.IsRoot(),
-		CutOff: told.GetCutOff(), Unpublished: told.GetUnpublished(), Split: told.GetSplit(),
+		CutOff: told.GetCutOff(), Unpublished: told.GetUnpublished(), Split: told.GetSplit(), Cloned: told.GetCloned(),
 	}
 	r.Root, _ = n.rootSite()
 	r.RootAddr = n.rootAddr()

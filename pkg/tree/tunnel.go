@@ -145,7 +145,7 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 	defer cc.Close()
 	defer near.Close()
 	t := &tunnel{site: hello.GetSite(), cc: cc}
-	c := l.setTunnel(hello.GetGroup(), t)
+	c := l.setTunnel(hello.GetGroup(), hello.GetStream(), t)
 	if c == nil {
 		return status.Errorf(codes.FailedPrecondition, "site %s of %s is not attached here", hello.GetSite(),
 			hello.GetGroup())
@@ -163,12 +163,18 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 }
 
 // setTunnel stores a tunnel in place of an earlier one. It returns nil if the group is not attached, or through
-// another site.
-func (l *leadership) setTunnel(group string, t *tunnel) *child {
+// another site or stream.
+func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := l.children[group]
-	if c == nil || c.site != t.site {
+	if c == nil {
+		return nil
+	}
+	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.id == stream }); i >= 0 {
+		c = c.rivals[i].child
+	}
+	if c.site != t.site || stream != "" && c.id != stream {
 		return nil
 	}
 	if c.tunnel != nil {
@@ -236,15 +242,15 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 }
 
 // keepTunnel keeps a tunnel open while the group is attached, through which the parent can call this member.
-// It stops if the parent doesn't support tunnels.
-func (a *attachClient) keepTunnel(h *liveStream, addr string) {
+// attached is the ID of that stream. It stops if the parent doesn't support tunnels.
+func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
 	cfg := &a.l.n.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
 	pauses := backoff{limit: cfg.Timeouts.Backoff}
 	for h.ctx.Err() == nil {
-		stood, err := a.tunnel(h.ctx, addr)
+		stood, err := a.tunnel(h.ctx, addr, attached)
 		if h.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
 			return
 		}
@@ -258,7 +264,7 @@ func (a *attachClient) keepTunnel(h *liveStream, addr string) {
 	}
 }
 
-func (a *attachClient) tunnel(ctx context.Context, addr string) (stood bool, err error) {
+func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, err := a.l.n.cfg.DialTunnel(ctx, addr)
@@ -270,7 +276,7 @@ func (a *attachClient) tunnel(ctx context.Context, addr string) (stood bool, err
 		return false, err
 	}
 	cfg := &a.l.n.cfg
-	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site}
+	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: attached}
 	if err := stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {
 		return false, err

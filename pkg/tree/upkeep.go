@@ -29,7 +29,10 @@ func (l *leadership) reconcile() {
 		snap := n.Catalog()
 		l.table.NoteContact(l.group)
 		n.trust.renew(snap)
-		l.publishRoster(l.makeRoster())
+		cloned := l.reportClones()
+		roster := l.makeRoster()
+		roster.Cloned = cloned
+		l.publishRoster(roster)
 		l.table.SetGroup(l.groupHealth(snap), l.group)
 		l.table.NoteContact(l.group) // this root reports on its own group, so that contact is now
 		l.table.KeepSites(n.cfg.Group, n.memberSite)

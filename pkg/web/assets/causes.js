@@ -91,6 +91,7 @@ const zh = {
   "record-not-received": ["该站点尚未收到此记录", ""],
   "state-differs": ["该站点的代理已停止：其状态与其他成员不同", "把 dataDir 中的 raft 和 store 移走，再启动该站点的代理"],
   "certificate-revoked": ["该站点的证书已被吊销，其他代理拒绝它", "用新的令牌让它重新加入，或运行 fanoutctl ca unrevoke"],
+  "site-cloned": ["两个代理使用同一个站点名称，因此无法确定该站点有哪些镜像", "停止作为副本的那个代理；若它应是另一个站点，请清空 dataDir 并用新名称加入"],
   "certificate-ended": ["该站点的证书已到期，其他代理拒绝它", "签发新证书，放入该站点的 tls.cert；若代理已停止，再启动它"],
   "unreachable": ["该站点失联", "启动该站点的代理，或修复到它的网络"],
   "not-heard-of": ["尚未收到该站点的消息", "启动该站点的代理，或修复到它的网络"],

@@ -26,6 +26,7 @@ const zh = {
   "GroupForgotten": "组已遗忘",
   "GroupFrozen": "组已冻结",
   "GroupLost": "组失去连接",
+  "SiteCloned": "站点被克隆",
   "GroupThawed": "组已解冻",
   "Held": "内容已就位",
   "HoldsKept": "保留标签不可删除",

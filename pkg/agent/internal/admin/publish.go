@@ -301,6 +301,11 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 		}
 	}
 	var notes []string
+	for _, s := range w.GetSites() {
+		if causes.Exact(s.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, s.GetReason()) {
+			notes = append(notes, s.GetReason())
+		}
+	}
 	want := p.Node.Catalog().Settings().GetPublish().GetCopies()
 	out.CopiesWanted = min(want, uint32(len(copies)))
 	if out.GetCopiesWanted() < want {

@@ -54,6 +54,7 @@ const (
 	CauseWithheld     = "news-withheld"
 	CauseRevoked      = "certificate-revoked"
 	CauseEnded        = "certificate-ended"
+	CauseCloned       = "site-cloned"
 	CauseOtherImage   = "other-image"
 )
 
@@ -73,6 +74,7 @@ var widerCauses = map[string]string{
 	"rights-read":                  "rights",
 	"rolled-back":                  "held-for-promotion",
 	"shadow-mode":                  "difference-accepted",
+	"site-cloned":                  "not-heard-of",
 	"source-failing":               "sources-unreachable",
 	"spool-full":                   "disk-full",
 	"upload-lost":                  "registry-refuses",

@@ -109,6 +109,7 @@ func inParallel(n int, check func(i int) Check) []Check {
 // Examine makes all checks of this site, in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch(), d.checkQuorum(ctx))
+	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)
 	checks = append(checks, d.checkCertificates(time.Now())...)

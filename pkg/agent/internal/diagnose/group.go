@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,6 +51,22 @@ func (d *Doctor) checkMembership() Check {
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
 	return ok(name, "a member of "+d.Config.Group)
+}
+
+// checkClones returns a failed check for each machine that was cloned, in this group or below it.
+func (d *Doctor) checkClones() (checks []Check) {
+	reasons := map[string]bool{d.Node.Roster().Cloned: true}
+	for _, h := range d.Node.Health().Sites {
+		if tree.Cloned(h) {
+			reasons[h.GetReason()] = true
+		}
+	}
+	delete(reasons, "")
+	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
+		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there",
+			overview.Cloned(reason).GetMend()))
+	}
+	return checks
 }
 
 // checkEpoch checks whether this group, and those below it, have a catalog that follows the one above. Only a root knows

@@ -98,6 +98,12 @@ func FixRevoked(group, site string) string {
 		"it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
 }
 
+// Cloned is the problem of a site that two agents claim to be. reason names them.
+func Cloned(reason string) *treev1.Trouble {
+	return causes.New(causes.CauseCloned, reason, "stop the agent that is the copy; if it should be another site, "+
+		"let it join under a new name with an empty dataDir")
+}
+
 // OtherHistory is the problem of a group whose catalog is not in the history of the one here.
 func OtherHistory(group string) *treev1.Trouble {
 	return causes.New(causes.CauseForeign,

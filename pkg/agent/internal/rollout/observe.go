@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -290,6 +291,8 @@ func (o *observer) site(
 	unreachable := h.GetState() == "unreachable"
 	received := h.GetRevision() >= rec.GetRevision() && Covered(o.own, group, h, ref.Repository)
 	switch {
+	case tree.Cloned(h):
+		return catalog.ObservedPending, h.GetReason()
 	case h.GetState() == "" || h.GetState() == "unknown":
 		return catalog.ObservedPending, "no report since the root of headquarters was elected"
 	case o.other[group.GetGroup()]:

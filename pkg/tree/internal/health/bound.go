@@ -194,6 +194,7 @@ func (e *entry) revision() uint64 { return e.msg.(*treev1.PendingRef).GetRevisio
 
 // reported returns a site's health as readers get it.
 func (t *Table) reported(h *treev1.SiteHealth) *treev1.SiteHealth {
+	h = t.unlessCloned(h)
 	if w := t.budget.withheld[h.GetSite()]; w != nil {
 		return listedBelow(h, w.from)
 	}

@@ -120,6 +120,7 @@ type Table struct {
 	indexes map[string]*index // by site; their blocks are also in pending
 	order   *btree.BTreeG[*entry]
 	budget  budget
+	cloned  map[string]string // see SetCloned
 	// groupsOf and newest are what the catalog had at the last update.
 	groupsOf map[string][]string
 	newest   *catalogv1.Position
@@ -337,7 +338,7 @@ func (t *Table) Diff(c *Cursor) (u *treev1.HealthUpdate, more bool) {
 		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
 		// where the gaps begin, the reader must conclude nothing from the list.
 		if e := t.sites[site]; more && e.known() && hasGaps(t.reported(e.msg.(*treev1.SiteHealth))) {
-			u.Sites = append(u.Sites, listedBelow(e.msg.(*treev1.SiteHealth), 1))
+			u.Sites = append(u.Sites, listedBelow(t.unlessCloned(e.msg.(*treev1.SiteHealth)), 1))
 		}
 	}
 	if items == 0 && !u.Full {
@@ -464,7 +465,7 @@ func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 	if e == nil || e.gone {
 		return nil, false
 	}
-	return e.msg.(*treev1.SiteHealth), e.via != nil && e.via.live
+	return t.unlessCloned(e.msg.(*treev1.SiteHealth)), e.via != nil && e.via.live
 }
 
 // Group returns the health of a group, and whether its source is connected.

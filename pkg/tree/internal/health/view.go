@@ -63,7 +63,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 		if len(refs) > 0 {
 			pending.indexes[e.name] = t.readIndex(e.name)
 		}
-		h := t.withIndex(e.msg.(*treev1.SiteHealth))
+		h := t.withIndex(t.unlessCloned(e.msg.(*treev1.SiteHealth)))
 		if at := e.contact(h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
 			h = proto.CloneOf(h)
 			h.LastContact = at
