@@ -159,7 +159,7 @@ func (d *download) fetch(ctx context.Context, seg store.Range) (err error) {
 	for end := seg.Off + seg.Len; r.pos < end && err == nil; {
 		r.end = end
 		if d.src.Upstream {
-			if r.turn, err = f.pacer.take(ctx, end-r.pos, fl.size-fl.have.Load(), fl.size >= SmallBlob); err != nil {
+			if r.turn, err = f.pacer.take(ctx, fl, end-r.pos); err != nil {
 				return err
 			}
 			r.end = r.pos + r.turn.size

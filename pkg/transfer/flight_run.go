@@ -70,6 +70,9 @@ type content interface {
 
 func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 
+// left returns how many bytes have not arrived yet.
+func (fl *flight) left() int64 { return fl.size - fl.have.Load() }
+
 // newFlight continues the unfinished pieces of an earlier flight. The caller holds Fetcher.mu.
 func newFlight(f *Fetcher, req Request) *flight {
 	fl := &flight{

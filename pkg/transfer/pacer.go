@@ -12,9 +12,11 @@ import (
 const (
 	// queueTarget is the time for which requested content should keep a link busy, beyond two round trips.
 	queueTarget = 2 * time.Second
-	// firstBudget is what a link of 64 kbit/s carries in four seconds.
-	firstBudget = 8 * block
-	leastBudget = 2 * block
+	// leastRate is that of the slowest link that is expected, 64 kbit/s. The budget never falls below
+	// it, since packets that are lost among the traffic of others look like an even slower link.
+	leastRate = 8 << 10
+	// longestTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
+	longestTrip = 15 * time.Second
 	// growth is by how many times its size a quick answer may raise the budget. A router may let a burst pass
 	// at full speed, so one answer proves little.
 	growth = 3
@@ -51,8 +53,8 @@ type pacer struct {
 type turn struct {
 	p     *pacer
 	class *int64 // its count in pacer.open
-	left  int64  // bytes that its blob lacks
-	size  int64  // bytes that it may request; before it begins, those that it wants
+	fl    *flight
+	size  int64 // bytes that it may request; before it begins, those that it wants
 	ready chan struct{}
 
 	// The following fields are guarded by pacer.mu.
@@ -65,6 +67,8 @@ type turn struct {
 }
 
 func (p *pacer) horizon() time.Duration { return 2*p.trip + queueTarget }
+
+func (p *pacer) setBudget(n int64) { p.budget = max(n, int64(leastRate*p.horizon().Seconds())) }
 
 // requestSize returns the most that one request asks for. At least two fit into the budget, so the link is
 // busy while the next request travels. It is a power of two, so all sites cut a blob at the same offsets.
@@ -80,7 +84,8 @@ func (p *pacer) half() int64 { return 1 << (bits.Len64(uint64(p.budget)) - 2) }
 // refresh forgets what is known about a link that has been idle.
 func (p *pacer) refresh() {
 	if p.open.small+p.open.large == 0 && time.Since(p.used) > forgetAfter {
-		p.budget, p.probed, p.used = firstBudget, time.Time{}, time.Now()
+		p.trip, p.probed, p.used = 0, time.Time{}, time.Now()
+		p.setBudget(0)
 	}
 }
 
@@ -91,10 +96,10 @@ func (p *pacer) linkRate() int64 {
 	return p.rate
 }
 
-// take waits for a turn for up to want bytes of a blob that lacks left bytes. The caller must end the turn.
-func (p *pacer) take(ctx context.Context, want, left int64, large bool) (*turn, error) {
-	t := &turn{p: p, class: &p.open.small, left: left, size: want, ready: make(chan struct{})}
-	if large {
+// take waits for a turn for up to want bytes of a flight's blob. The caller must end the turn.
+func (p *pacer) take(ctx context.Context, fl *flight, want int64) (*turn, error) {
+	t := &turn{p: p, class: &p.open.small, fl: fl, size: want, ready: make(chan struct{})}
+	if fl.size >= SmallBlob {
 		t.class = &p.open.large
 	}
 	p.mu.Lock()
@@ -116,7 +121,7 @@ func (p *pacer) take(ctx context.Context, want, left int64, large bool) (*turn, 
 func (p *pacer) grant() {
 	for len(p.waiting) > 0 && !p.probing {
 		t := slices.MinFunc(p.waiting, func(a, b *turn) int {
-			return cmp.Or(cmp.Compare(*a.class, *b.class), cmp.Compare(a.left, b.left))
+			return cmp.Or(cmp.Compare(*a.class, *b.class), cmp.Compare(a.fl.left(), b.fl.left()))
 		})
 		size, open := min(t.size, p.half()), p.open.small+p.open.large
 		probe := time.Since(p.probed) > probeEvery*p.horizon()
@@ -145,7 +150,7 @@ func (t *turn) got(n int64) {
 	defer p.mu.Unlock()
 	p.arrived, p.used = p.arrived+n, time.Now()
 	if trip := time.Since(t.began); !t.answered && (t.probe || trip < p.trip) {
-		p.trip = min(trip, DefaultStall)
+		p.trip = min(trip, longestTrip)
 	}
 	t.answered = true
 	if n < t.open {
@@ -165,9 +170,9 @@ func (t *turn) measure() {
 	rate := float64(p.arrived-t.before) / took.Seconds()
 	fits := int64(min(rate*p.horizon().Seconds(), MaxBlob))
 	if took > p.horizon() {
-		p.budget = max(min(p.budget, fits), leastBudget)
+		p.setBudget(min(p.budget, fits))
 	} else {
-		p.budget = max(p.budget, min(fits, p.budget+growth*t.size))
+		p.setBudget(max(p.budget, min(fits, p.budget+growth*t.size)))
 	}
 	if took > p.horizon()/2 && rate > 0 {
 		p.rate = int64(rate)

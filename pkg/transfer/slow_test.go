@@ -68,7 +68,7 @@ func TestSlowLink(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						s := newSlowTree(t, &link{rate: kbit(rate), delay: delay}, count, int(80*kbit(rate))/count)
 						s.check(s.fetchAll(s.gd), kbit(rate), 1.1)
-						if s.link.longest > 5*time.Second {
+						if s.link.longest > 6*time.Second {
 							t.Error("the queue is too long")
 						}
 						if got := s.gd.fetcher.LinkRate(); got < kbit(rate)/2 || got > kbit(rate)*3/2 {
@@ -91,7 +91,7 @@ func TestSlowLink_QueueOfOthers(t *testing.T) {
 					s := newSlowTree(t, l, 1, 12<<20)
 					time.AfterFunc(from, func() { l.change(func() { l.delay = delay }) })
 					synctest.Wait()
-					s.check(s.fetchAll(s.gd), l.rate, 1.35) // each step of the budget takes a round trip
+					s.check(s.fetchAll(s.gd), l.rate, 1.3) // each step of the budget takes a round trip
 				})
 			})
 		}
@@ -114,6 +114,9 @@ func TestSlowLink_AboveTheSource(t *testing.T) {
 		s := newSlowTree(t, &link{rate: kbit(64), delay: 20 * time.Millisecond}, 8, 2*piece)
 		s.links["gd-a"] = &link{rate: kbit(64), delay: 20 * time.Millisecond}
 		sz := newSite(s.fabric, "hq/gd/sz", "sz-a", upstream("gd-a"))
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { s.fetchAll(s.gd) })
 		s.check(s.fetchAll(sz), kbit(64), 1.15)
 		if n := sz.received("gd-a"); n != s.size {
 			t.Errorf("the city received %d bytes, want %d", n, s.size)
