@@ -236,7 +236,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if fallback {
 		wg.Go(func() { a.watchForParent(h) })
 	} else {
-		wg.Go(func() { a.watchForNextRoot(h, addr, welcome.GetSite()) })
+		wg.Go(func() { a.watchForNextRoot(h, routes, welcome.GetSite()) })
 	}
 	return true, "", why(a.receive(h, stream, welcome, routes, hello.GetDemand()))
 }
@@ -400,22 +400,22 @@ func (a *attachClient) watchForParent(h *liveStream) {
 
 // watchForNextRoot ends a silent stream when another parent names a new root. Silence alone may be a slow
 // link, so it ends a stream much later.
-func (a *attachClient) watchForNextRoot(h *liveStream, addr, root string) {
+func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
 	cfg := &a.l.n.cfg
 	for pause(h.ctx, cfg.Timeouts.Stream) {
 		for _, other := range cfg.Parents {
-			if other == addr || h.quiet() < cfg.Timeouts.silence() {
+			if other == routes.gate.Addr || h.quiet() < cfg.Timeouts.silence() {
 				continue
 			}
-			if next := a.rootAt(h.ctx, other); next != "" && next != root {
-				h.cancel(fmt.Errorf("%s is silent, and %s is the root now", root, message.Shorten(next)))
+			if next := a.rootAt(h.ctx, other); next != "" && next != routes.advertised(root) {
+				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", root, message.Shorten(next)))
 				return
 			}
 		}
 	}
 }
 
-// rootAt asks a parent for the root of its group. It returns "" if there is none, or no answer.
+// rootAt asks a parent for the fabric address of its root. It returns "" if there is none, or no answer.
 func (a *attachClient) rootAt(ctx context.Context, addr string) string {
 	if id := a.identify(ctx, addr); grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) {
 		return id.GetRoot()

@@ -33,6 +33,16 @@ func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.changed.Notify()
 }
 
+// advertised returns the address that a member advertises; "" if the parent has not listed it.
+func (p *parentRoutes) advertised(site string) string {
+	for _, m := range p.members.Load().GetMembers() {
+		if m.GetSite() == site {
+			return m.GetFabricAddress()
+		}
+	}
+	return ""
+}
+
 // run keeps the group's sources of content current until ctx ends. It looks again while a member has no route.
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
@@ -43,7 +53,7 @@ func (p *parentRoutes) run(ctx context.Context) {
 		members := p.members.Load().GetMembers()
 		p.publish(members, found)
 		var again <-chan time.Time
-		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.isCertain(m, members) }) {
+		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.isCertain(m) }) {
 			if found = p.search(ctx, members); ctx.Err() != nil {
 				return
 			}
@@ -65,15 +75,11 @@ func (p *parentRoutes) run(ctx context.Context) {
 }
 
 // isDirect reports whether the gate is reached at the address that it advertises. Then the others probably are, too.
-func (p *parentRoutes) isDirect(members []*treev1.ParentMember) bool {
-	return slices.ContainsFunc(members, func(m *treev1.ParentMember) bool {
-		return m.GetSite() == p.gate.Site && m.GetFabricAddress() == p.gate.Addr
-	})
-}
+func (p *parentRoutes) isDirect() bool { return p.advertised(p.gate.Site) == p.gate.Addr }
 
 // isCertain reports whether the route to a member is known without a search.
-func (p *parentRoutes) isCertain(m *treev1.ParentMember, members []*treev1.ParentMember) bool {
-	return m.GetSite() == p.gate.Site || p.isDirect(members) && slices.Contains(p.configured, m.GetFabricAddress())
+func (p *parentRoutes) isCertain(m *treev1.ParentMember) bool {
+	return m.GetSite() == p.gate.Site || p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
 }
 
 // search asks who answers at the configured addresses and at the advertised ones, and returns an address for each
@@ -109,10 +115,10 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 		switch {
 		case m.Site == p.gate.Site:
 			m.FabricAddress = p.gate.Addr
-		case p.isCertain(m, members):
+		case p.isCertain(m):
 		case found[m.Site] != "":
 			m.FabricAddress = found[m.Site]
-		case !p.isDirect(members):
+		case !p.isDirect():
 			continue
 		}
 		sources = append(sources, m)

@@ -118,14 +118,18 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 	})
 }
 
-// relay copies messages between a child and the root until one of them ends its stream, or this node stops. open gets
-// the child's first message and returns the stream to the root; nil if it has answered the child itself.
+// relay copies messages between a child and the root until one of them ends its stream, the root changes, or this
+// node stops. open gets the child's first message and returns the stream to the root; nil if it has answered the
+// child itself.
 func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)) error {
 	ctx, cancel := context.WithCancelCause(child.Context())
 	defer cancel(nil)
 	silent := time.AfterFunc(n.cfg.Timeouts.Silence, func() { cancel(fmt.Errorf("%w: no hello", errSilent)) })
 	defer silent.Stop()
+	changed, stop := n.rosterChanged.Watch()
+	defer stop()
+	rootSite, _ := n.rootSite()
 	result := make(chan error, 1)
 	// A blocked Send or Recv ends only after the handler has returned, and so do these goroutines.
 	go func() {
@@ -156,15 +160,21 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 			return err
 		}()
 	}()
-	select {
-	case err := <-result:
-		if errors.Is(err, io.EOF) {
-			return nil
+	for {
+		select {
+		case err := <-result:
+			if errors.Is(err, io.EOF) {
+				return nil
+			}
+			return toStatus(err)
+		case <-changed:
+			if now, _ := n.rootSite(); now != rootSite { // a root that hangs ends no stream
+				return toStatus(ErrNotRoot)
+			}
+		case <-ctx.Done():
+			return toStatus(context.Cause(ctx))
+		case <-n.stopped:
+			return toStatus(ErrStopped)
 		}
-		return toStatus(err)
-	case <-ctx.Done():
-		return toStatus(context.Cause(ctx))
-	case <-n.stopped:
-		return toStatus(ErrStopped)
 	}
 }

@@ -114,3 +114,27 @@ func TestRelay_ChecksTheCaller(t *testing.T) {
 		}
 	}
 }
+
+// TestRelay_LeavesHangingRoot: the child has no other address, and its own connection stays alive.
+func TestRelay_LeavesHangingRoot(t *testing.T) {
+	t.Parallel()
+	f := newFabric(t)
+	hq := f.group("hq", three)
+	r, gate := hq[0], hq[1]
+	mute := newMute(t, r.cfg.FabricAdvertise)
+	gate.detour = map[string]string{r.cfg.FabricAdvertise: mute.addr}
+	gd := f.group("hq/gd", []string{"gd-a"})[0]
+	gd.behindNAT(hq, gate)
+	gd.cfg.Timeouts.Silence = 2 * timeout // silence alone does not end its stream
+	f.start(three...)
+	until(t, "hq-a leads", func() bool {
+		_, _ = root(t, hq).node.Lead(t.Context(), r.cfg.Site) // the result is checked
+		return r.node.IsRoot()
+	})
+	gd.start()
+	until(t, "it is attached", func() bool { return gd.node.Roster().Parent == "hq" })
+	mute.hang()
+	r.kill()
+	root(t, hq).publish("app", "v1", "1")
+	until(t, "it follows the next root", func() bool { return gd.shows("app", "v1", "1") })
+}
