@@ -7,14 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/expr-lang/expr"
 	"github.com/expr-lang/expr/ast"
 	"github.com/expr-lang/expr/file"
 	"github.com/expr-lang/expr/parser"
 	"github.com/expr-lang/expr/types"
-	"github.com/expr-lang/expr/vm"
 )
 
 // Answer is the form of the answer that a condition is about.
@@ -37,9 +35,8 @@ const (
 
 // Condition is a parsed condition.
 type Condition struct {
-	program *vm.Program
-	paths   []path       // that it names, of the answer and of the one before the release
-	members map[int]path // each part of these paths, by its place in the text
+	tree  ast.Node
+	paths []path // that it names, of the answer and of the one before the release
 }
 
 // Parse parses a condition about an answer. Its errors have no advice, since that depends on where the text is from.
@@ -48,11 +45,12 @@ func Parse(text string, about Answer) (*Condition, error) {
 	if err != nil {
 		return nil, explain(err)
 	}
-	c := &Condition{members: map[int]path{}}
+	c := &Condition{tree: tree.Node}
 	if err := c.inspect(tree.Node, about, false); err != nil {
 		return nil, err
 	}
-	c.program, err = expr.Compile(text, append(functions, expr.Env(environments[about]), expr.AsBool())...)
+	// The library checks the types.
+	_, err = expr.Compile(text, append(functions, expr.Env(environments[about]), expr.AsBool())...)
 	if err != nil {
 		return nil, explain(err)
 	}
@@ -78,31 +76,6 @@ func (c *Condition) Baseline() bool {
 	return c != nil && slices.ContainsFunc(c.paths, func(p path) bool { return p.root == baseline })
 }
 
-// Holds evaluates the condition. The answers must have the form for which it was parsed.
-func (c *Condition) Holds(answer, before any) (bool, error) {
-	out, err := expr.Run(c.program, map[string]any{result: answer, baseline: before})
-	if err != nil && strings.Contains(err.Error(), "index out of range") {
-		return false, errors.New("the condition names more values than there are")
-	} else if err != nil {
-		return false, c.cause(err, map[string]any{result: answer, baseline: before})
-	}
-	holds, _ := out.(bool)
-	return holds, nil
-}
-
-// cause returns why the condition can't be evaluated. The library's own text names types of Go.
-func (c *Condition) cause(err error, answers map[string]any) error {
-	if e := misuse(""); errors.As(err, &e) {
-		return e
-	}
-	if e := new(file.Error); errors.As(err, &e) {
-		if p, ok := c.members[e.From]; ok {
-			return errors.New(p.missing(answers[p.root]))
-		}
-	}
-	return errors.New("the condition can't compare or compute these values")
-}
-
 // The parts of the language that conditions have. There is no range, no variable and no regular expression. A loop goes
 // through a part of the answer, and a loop in it through a part of the entry, so loops can't multiply each other.
 var (
@@ -116,7 +89,6 @@ var (
 // what is repeated for each entry of a list.
 func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
 	if p, ok := pathOf(node); ok {
-		c.note(node)
 		if loop && (about == Document || about == Values && len(p.keys) == 0) {
 			instead := map[string]string{result: "use # for the entry", baseline: "compare the max, min or sum of the list"}
 			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, instead[p.root])
@@ -179,17 +151,6 @@ func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
 		}
 	}
 	return nil
-}
-
-// note notes where the parts of a path are in the text.
-func (c *Condition) note(node ast.Node) {
-	switch n := node.(type) {
-	case *ast.ChainNode:
-		c.note(n.Node)
-	case *ast.MemberNode:
-		c.members[n.Location().From], _ = pathOf(n)
-		c.note(n.Node)
-	}
 }
 
 func isLoop(argument ast.Node) bool { _, ok := argument.(*ast.PredicateNode); return ok }

@@ -45,7 +45,7 @@ func TestHolds(t *testing.T) {
 		{"result.a?.b == nil && result.data.errors < 1", condition.Document, document(`{}`), nil, "data has no field errors", "a.b=nothing, data.errors=nothing"},
 		{"result.errors <= baseline.web.errors", condition.Document, document(`{"errors":1}`), document(`{"web":[]}`), "baseline.web is a list, and has no field errors", "errors=1"},
 		{"result[0] < 1", condition.Document, document(`{}`), nil, "the answer has no entry 0", "[0]=nothing"},
-		{"result.errors < 1", condition.Document, document(`{}`), nil, "the condition can't compare or compute these values", "errors=nothing"},
+		{"result.errors < 1", condition.Document, document(`{}`), nil, "result.errors is missing or null", "errors=nothing"},
 		{"len(result.errors) < 1", condition.Document, document(`{"errors":2}`), nil, "the condition can't compare or compute these values", "errors=2"},
 		{"result == true", condition.Document, true, nil, "true", "true"},
 		{"result.errors <= baseline.errors * 1.1", condition.Document, document(`{"errors":12}`), document(`{"errors":10}`), "false", "errors=12"},

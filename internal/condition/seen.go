@@ -125,27 +125,6 @@ func (p path) in(answer any) any {
 	return answer
 }
 
-// missing describes why a document does not have the last part of the path.
-func (p path) missing(answer any) string {
-	last := len(p.keys) - 1
-	above := path{p.root, p.keys[:last]}
-	what := above.name()
-	switch {
-	case last == 0:
-		what = map[string]string{result: "the answer", baseline: "the baseline"}[p.root]
-	case p.root == baseline:
-		what = "baseline." + what
-	}
-	key, ok := p.keys[last].(string)
-	if !ok {
-		return fmt.Sprintf("%s has no entry %v", what, p.keys[last])
-	}
-	if _, list := above.in(answer).([]any); list {
-		return fmt.Sprintf("%s is a list, and has no field %s", what, key)
-	}
-	return fmt.Sprintf("%s has no field %s", what, key)
-}
-
 func shown(v any) string {
 	switch v := v.(type) {
 	case nil:

@@ -9,7 +9,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -23,6 +25,13 @@ const (
 	maxDocument = 64 << 10
 	maxSeries   = 1 << 20
 )
+
+// inconclusive ends the text about an answer that is neither good nor bad because data is missing.
+const inconclusive = " (no data: inconclusive)"
+
+// errPartial is the error for an answer that may lack a part of the data. The warnings themselves may name internal
+// addresses, and everybody can read this.
+var errPartial = errors.New("the answer has warnings or is partial: a store may be down" + inconclusive)
 
 // measure makes one attempt of a check with conditions. Without an answer, detail describes why.
 func measure(
@@ -53,7 +62,10 @@ func measure(
 	}
 	verdict, why, err := judge(success, failure, now, earlier)
 	if err != nil {
-		return nil, oneLine(cmp.Or(noValue(now, earlier), detail+": "+err.Error()))
+		if errors.As(err, new(*condition.NoData)) { // its text names the value
+			return nil, oneLine(cmp.Or(noValue(now, earlier), err.Error())) + inconclusive
+		}
+		return nil, oneLine(detail + ": " + err.Error())
 	}
 	answer.Verdict = verdict
 	return answer, detail + why
@@ -82,10 +94,14 @@ func given(list ...*condition.Condition) (out []*condition.Condition) {
 	return out
 }
 
-// judge decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither.
+// judge decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither. An answer
+// that lacks data for a condition is neither, unless the conditions test for that.
 func judge(success, failure *condition.Condition, now, before any) (verdict, why string, err error) {
 	if failure != nil {
-		if bad, err := failure.Holds(now, before); err != nil || bad {
+		bad, err := failure.Holds(now, before)
+		var missed *condition.NoData
+		expected := errors.As(err, &missed) && success != nil && success.Expects(missed, now, before)
+		if !expected && (err != nil || bad) {
 			return catalog.AnswerBad, ": the failure condition holds", err
 		}
 		if success == nil {
@@ -183,6 +199,8 @@ type sample []any
 func series(status int, body []byte) (any, condition.Answer, error) {
 	var doc struct {
 		Status, ErrorType string
+		Warnings          []string
+		IsPartial         bool // of VictoriaMetrics
 		Data              struct {
 			ResultType string
 			Result     json.RawMessage
@@ -196,6 +214,11 @@ func series(status int, body []byte) (any, condition.Answer, error) {
 			return nil, 0, errors.New("the answer is not that of a Prometheus server")
 		}
 		return nil, 0, statusError(status)
+	}
+	// Some versions of Prometheus also send hints about the style of a query as warnings.
+	warns := func(text string) bool { return !strings.HasPrefix(text, "PromQL info:") }
+	if doc.IsPartial || slices.ContainsFunc(doc.Warnings, warns) {
+		return nil, 0, errPartial
 	}
 	var samples []sample
 	var err error

@@ -42,6 +42,11 @@ func metricsServer(t *testing.T, opened time.Time) *httptest.Server {
 			"histogram":      `{"status":"success","data":{"resultType":"vector","result":[{"histogram":[1,{}]}]}}`,
 			"string":         `{"status":"success","data":{"resultType":"string","result":[1,"secret"]}}`,
 			"page":           `<html>secret</html>`,
+			"nan":            vector("NaN"),
+			"store down":     strings.Replace(vector("0"), "{", `{"warnings":["store secret is down"],`, 1),
+			"partial":        strings.Replace(vector("0"), "{", `{"isPartial":true,`, 1),
+			"hint":           strings.Replace(vector("0"), "{", `{"warnings":["PromQL info: not a counter"],"infos":["x"],`, 1),
+			"down before":    vector("0"),
 			"huge":           vector(strings.Repeat("1", maxSeries)),
 		}
 		if at := r.URL.Query().Get("time"); at != "" {
@@ -49,6 +54,7 @@ func metricsServer(t *testing.T, opened time.Time) *httptest.Server {
 				t.Errorf("the baseline is asked for %s", at)
 			}
 			answers["errors"], answers["two"] = vector("0.001"), vector()
+			answers["down before"] = answers["store down"]
 		}
 		if text, ok := answers[r.URL.Query().Get("query")]; ok {
 			_, _ = io.WriteString(w, text)
@@ -79,6 +85,19 @@ func TestMeasure_Prometheus(t *testing.T) {
 		{"two", "result[0] < 1 && isNaN(result[1])", "", "good: result 0.1, NaN"},
 		{"none", "len(result) == 0 || result[0] < 1", "", "good: result no value"},
 		{"none", "result[0] < 1", "", "no answer: the query returned no value; if that means 0, end it with: or vector(0)"},
+		{"store down", "result[0] < 1", "", "no answer: the answer has warnings or is partial: a store may be down (no data: inconclusive)"},
+		{"partial", "result[0] < 1", "", "no answer: the answer has warnings"},
+		{"down before", "result[0] <= baseline[0]", "", "no answer: the baseline: the answer has warnings"},
+		{"hint", "result[0] < 1", "", "good: result 0"},
+		{"none", "all(result, # < 1)", "", "no answer: the query returned no value; if that means 0, end it with: or vector(0) (no data: inconclusive)"},
+		{"none", "", "any(result, # > 1)", "no answer: the query returned no value"},
+		{"two", "", "result[0] > mean(baseline) + 1", "no answer: the query returned no value for the baseline"},
+		{"nan", "", "result[0] > 1", "no answer: result[0] has NaN; if that is expected, test for it with isNaN (no data: inconclusive)"},
+		{"nan", "result[0] < 1", "", "no answer: result[0] has NaN"},
+		{"two", "result[0] < 1", "result[1] > 1", "no answer: result[1] has NaN"},
+		{"nan", "isNaN(result[0]) || result[0] < 1", "result[0] >= 1", "good: result NaN"},
+		{"none", "len(result) == 0 || all(result, # < 1)", "any(result, # > 5)", "good: result no value"},
+		{"none", "", "len(result) == 0 || max(result) > 5", "bad: result no value"},
 		{"scalar(errors)", "result < 0.01", "", "good: result 0.002"},
 		{"errors", "result < 0.01", "", "no answer: the condition does not fit the answer: invalid operation: <"},
 		{"errors[1m]", "all(result, # < 5)", "", "good: result 3, 4"},
@@ -148,7 +167,7 @@ func TestMeasure_HTTP(t *testing.T) {
 	for _, c := range []struct{ path, condition, want string }{
 		{"/health", "result.ok && result.errors < 5", "good: result ok=true, errors=3"},
 		{"/health", "result.errors == 0", "bad: result errors=3: the success condition does not hold"},
-		{"/health", "result.erors == 0", "bad: result erors=nothing: the success condition does not hold"},
+		{"/health", "result.erors == 0", "no answer: result.erors is missing or null; if that is expected, give it a default with ?? (no data: inconclusive)"},
 		{"/page", "result.ok", "no answer: the answer is not valid JSON"},
 		{"/endless", "result.ok", "no answer: the answer has more than 64 KiB"},
 		{"/", "result.ok", "no answer: status 503"},
