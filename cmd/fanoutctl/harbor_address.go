@@ -17,7 +17,8 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() || onlyHere(host) {
 		host, _, _ = net.SplitHostPort(cfg.Fabric.Advertise)
 	}
-	if names := cfg.HTTP.Hosts.List(); len(names) > 0 && net.ParseIP(host) == nil && !onlyHere(host) {
+	if names := cfg.HTTP.Hosts.List(); len(names) > 0 && !cfg.HTTP.HostsOnlyForPage &&
+		net.ParseIP(host) == nil && !onlyHere(host) {
 		host = names[0] // it answers under no other name
 	}
 	if onlyHere(host) {

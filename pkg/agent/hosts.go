@@ -15,7 +15,8 @@ import (
 // onlyHosts serves only requests for listed host names, and those for an IP address or localhost. So a web site can't
 // give its own name the address of this agent, and read the answers in a visitor's browser. Without a list, all requests
 // are served.
-func onlyHosts(hosts config.Names, next http.Handler) http.Handler {
+func onlyHosts(c config.HTTP, next http.Handler) http.Handler {
+	hosts := c.Hosts
 	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
 	for _, name := range hosts.List() {
 		allowed = append(allowed, origin.Host(name))
@@ -24,6 +25,10 @@ func onlyHosts(hosts config.Names, next http.Handler) http.Handler {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if c.HostsOnlyForPage && forMachines(r.URL.Path) {
+			next.ServeHTTP(w, r)
+			return
+		}
 		host := r.Host
 		if name, _, err := net.SplitHostPort(host); err == nil {
 			host = name
@@ -36,4 +41,9 @@ func onlyHosts(hosts config.Names, next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// forMachines reports whether a path is one of probes, Prometheus and registries. They may know the agent by any name.
+func forMachines(path string) bool {
+	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)
 }

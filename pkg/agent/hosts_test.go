@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -57,6 +58,22 @@ func TestHosts(t *testing.T) {
 		status, body, err := ask(host)
 		if err != nil || status != want || want != 200 && !strings.Contains(body, "http.hosts") {
 			t.Errorf("%s: %d %q %v", host, status, body, err)
+		}
+	}
+}
+
+// TestHosts_OnlyForPage: probes, Prometheus and registries may use any name, and browsers may not.
+func TestHosts_OnlyForPage(t *testing.T) {
+	t.Parallel()
+	handler := onlyHosts(config.HTTP{Hosts: "localhost\n", HostsOnlyForPage: true},
+		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for path, want := range map[string]int{
+		"/healthz": 200, "/readyz": 200, "/metrics": 200, "/hooks/harbor": 200, "/hooks/distribution": 200,
+		"/": 421, "/api/v1/tree": 421, "/login": 421, "/metrics/../api/v1/tree": 421, "/hooks/other": 421,
+	} {
+		w := httptest.NewRecorder()
+		if handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://other.example.com"+path, nil)); w.Code != want {
+			t.Errorf("%s: %d, want %d", path, w.Code, want)
 		}
 	}
 }

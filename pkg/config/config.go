@@ -96,6 +96,8 @@ type HTTP struct {
 	TLS    KeyPair `yaml:"tls"`
 	// Hosts are the names under which it answers, besides IP addresses and localhost; empty: all.
 	Hosts Names `yaml:"hosts"`
+	// HostsOnlyForPage lets health checks, metrics and webhooks answer under all names.
+	HostsOnlyForPage bool `yaml:"hostsOnlyForPage"`
 }
 
 // KeyPair names the PEM files of a certificate and its key.

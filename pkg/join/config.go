@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"net/netip"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,6 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/internal/shell"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -99,6 +102,43 @@ func (s *Site) httpAddress() string {
 	return cmp.Or(s.HTTPListen, net.JoinHostPort(s.local(), s.Ports.http()))
 }
 
+// httpListen returns the key with the address of the web page, unless that is the default.
+func (s *Site) httpListen() []entry {
+	if page := s.httpAddress(); page != net.JoinHostPort("127.0.0.1", HTTPPort) {
+		return []entry{{"listen", page}}
+	}
+	return nil
+}
+
+// httpHosts returns the keys that keep other web sites from reading the page: it answers only under the names that
+// are known here. It returns none if the further keys list the names themselves.
+func (s *Site) httpHosts() []entry {
+	var extra struct {
+		HTTP struct{ Hosts yaml.Node }
+		OIDC struct {
+			RedirectURL string `yaml:"redirectURL"`
+		}
+	}
+	if doc, err := parseExtra(s.Extra); err == nil {
+		_ = doc.Decode(&extra) // the whole configuration is checked later
+	}
+	if !extra.HTTP.Hosts.IsZero() {
+		return nil
+	}
+	listen, _, _ := net.SplitHostPort(s.httpAddress())
+	names := []string{s.Host, listen}
+	if proxy, err := url.Parse(extra.OIDC.RedirectURL); err == nil {
+		names = append(names, proxy.Hostname())
+	}
+	var hosts []string
+	for _, name := range append(names, "localhost") {
+		if _, err := netip.ParseAddr(name); err != nil && origin.Host(name) != "" && !slices.Contains(hosts, name) {
+			hosts = append(hosts, name)
+		}
+	}
+	return []entry{{"hosts", hosts}, {"hostsOnlyForPage", true}}
+}
+
 // entry is a key of the configuration with its value.
 type entry struct {
 	key   string
@@ -128,9 +168,7 @@ func (s *Site) Config() ([]byte, error) {
 		{"site", s.Name}, {"group", s.Group}, {"dataDir", cmp.Or(s.DataDir, defaultDataDir)},
 		{"raft", append(raft, entry{"members", members})}, {"fabric", fabric},
 	}
-	if page := s.httpAddress(); page != net.JoinHostPort("127.0.0.1", HTTPPort) {
-		doc = append(doc, entry{"http", []entry{{"listen", page}}})
-	}
+	doc = append(doc, entry{"http", append(s.httpListen(), s.httpHosts()...)})
 	doc = append(doc, entry{"registry", s.registry()}, entry{"tls", []entry{
 		{"cert", file(identity.CertFile)}, {"key", file(identity.KeyFile)}, {"ca", file(identity.CACertFile)},
 		{"trustDomain", s.TrustDomain}, {"renew", true}}})

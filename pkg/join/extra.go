@@ -109,7 +109,11 @@ func (s *Site) addExtra(node *yaml.Node) error {
 				return err
 			}
 			complete(value, have, true)
-		case "http": // a free port
+		case "http":
+			complete(value, have, false)
+			if have, err = mapping(s.httpListen()); err != nil { // a free port
+				return err
+			}
 			complete(value, have, true)
 		case "authority", "trust": // what was created here
 			complete(value, have, false)
