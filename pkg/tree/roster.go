@@ -198,7 +198,7 @@ func (l *leadership) substitute(failing []string) string {
 
 func onlyWitnesses(members []*catalogv1.Member) bool {
 	return !slices.ContainsFunc(members, func(m *catalogv1.Member) bool {
-		return m.GetRegistryType() != health.Witness
+		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness // else it has never run
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -62,6 +61,17 @@ func (pl *Planner) inCatalog(x promotable) bool {
 	return x.digest != "" && (rec.GetTarget().GetDigest() == x.digest || slices.Contains(rec.GetHistory(), x.digest))
 }
 
+// withRegistries returns the members at which somebody may have pushed. One that was added and has never run has no
+// known registry.
+func (pl *Planner) withRegistries() (sites []string) {
+	for _, m := range pl.Node.Catalog().Members() {
+		if m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return sites
+}
+
 // newest asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
 // them; for a dry run it returns them instead, by ref. It fails where something newer than the catalog can't be
 // promoted, or can't be ruled out.
@@ -70,7 +80,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 ) {
 	type question struct {
 		of     promotable
-		member *catalogv1.Member
+		site   string
 		answer *adminv1.PublishResponse
 		err    error
 	}
@@ -79,10 +89,8 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if pl.inCatalog(p) {
 			continue
 		}
-		for _, m := range pl.Node.Catalog().Members() {
-			if !m.GetRemoved() && m.GetRegistryType() != "none" {
-				questions = append(questions, &question{of: p, member: m})
-			}
+		for _, site := range pl.withRegistries() {
+			questions = append(questions, &question{of: p, site: site})
 		}
 	}
 	lctx, cancel := context.WithTimeout(ctx, lookTimeout)
@@ -91,7 +99,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	g.SetLimit(looksAtOnce)
 	for _, q := range questions {
 		g.Go(func() error {
-			q.answer, q.err = pl.Look(lctx, q.member.GetSite(), q.of.ref, actor)
+			q.answer, q.err = pl.Look(lctx, q.site, q.of.ref, actor)
 			return nil
 		})
 	}
@@ -101,7 +109,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	}
 	news = map[catalog.Ref]*newPush{}
 	for _, q := range questions {
-		site, other := q.member.GetSite(), news[q.of.ref]
+		site, other := q.site, news[q.of.ref]
 		switch {
 		case q.err != nil, q.answer.GetFound() == FoundNothing, q.of.digest != "" &&
 			q.answer.GetDigest() != q.of.digest:
@@ -121,7 +129,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
 			continue
 		}
-		warning, err := pl.judgeSilent(q.of, q.member.GetSite(), q.err, news[q.of.ref] != nil)
+		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil)
 		if err != nil {
 			return nil, nil, err
 		}

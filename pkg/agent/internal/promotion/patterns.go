@@ -139,13 +139,7 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 
 // pushed returns those refs that registries of headquarters show, and why pushes may be missing.
 func (pl *Planner) pushed(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
-	var members []string
-	for _, m := range pl.Node.Catalog().Members() {
-		if !m.GetRemoved() && m.GetRegistryType() != "none" {
-			members = append(members, m.GetSite())
-		}
-	}
-	return askAll(ctx, members, refs, func(ctx context.Context, site string, ref catalog.Ref) (bool, error) {
+	return askAll(ctx, pl.withRegistries(), refs, func(ctx context.Context, site string, ref catalog.Ref) (bool, error) {
 		answer, err := pl.Look(ctx, site, ref, user)
 		return answer.GetFound() != FoundNothing, err
 	})
