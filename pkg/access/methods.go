@@ -100,13 +100,13 @@ var Methods = map[string]Method{
 	adminService + "SteerRollout":     {Agents: Members, Verb: Publish, VerbOf: steerVerb},
 
 	adminService + "SetFreeze":    {Agents: Members | Above, Verb: Operate},
-	adminService + "AddMember":    {Agents: Members | Above, Verb: Operate},
+	adminService + "AddMember":    {Agents: Members | Above, Verb: Operate, VerbOf: newSiteVerb},
 	adminService + "RemoveMember": {Agents: Members, Verb: Operate},
 	adminService + "Lead":         {Agents: Members, Verb: Operate},
 	adminService + "ForgetGroup":  {Agents: Members | Above, Verb: Operate},
 	adminService + "AcceptEpoch":  {Agents: Members, Verb: Operate},
 	adminService + "Revoke":       {Agents: Members, Verb: Operate, VerbOf: revokeVerb},
-	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: tokenVerb},
+	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: newSiteVerb},
 	adminService + "TakeOver":     {Agents: Members, Verb: Administer},
 	adminService + "Tokens":       {Agents: Members, Verb: View},
 	adminService + "DeleteToken":  {Agents: Members, Verb: Operate},
@@ -136,8 +136,8 @@ func revokeVerb(request any) Verb {
 	return Operate
 }
 
-// tokenVerb: each member of headquarters can issue certificates, those of administrators, too.
-func tokenVerb(request any) Verb {
+// newSiteVerb: each member of headquarters can issue certificates, those of administrators, too.
+func newSiteVerb(request any) Verb {
 	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == "" {
 		return Administer
 	}

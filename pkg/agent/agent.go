@@ -367,6 +367,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.Identity != nil {
 		a.Identity.Refuse(a.issuer.Refuse)
 		g.Go(func() error { a.issuer.WatchRevocations(gctx); return nil })
+		g.Go(func() error { a.issuer.DeleteVoidTokens(gctx); return nil })
 	}
 	if a.Config.TLS.Renew {
 		g.Go(func() error { a.issuer.KeepCertificate(gctx); return nil })

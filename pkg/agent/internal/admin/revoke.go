@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -57,6 +58,10 @@ func (s *Server) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*a
 // owner returns whose certificates a request is about.
 func (s *Server) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
 	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
+	if strings.HasPrefix(req.GetUser(), access.OIDC) {
+		return id, status.Errorf(codes.InvalidArgument, "%s logs in and has no certificate; remove their roles with "+
+			"'fanoutctl access apply', and disable them at the login server", req.GetUser())
+	}
 	if name := req.GetUser(); name != "" { // as roles name them: hq/guangdong/bob
 		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
 	}

@@ -15,14 +15,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-const (
-	// tokenValid is how long a token can be used if nothing else is asked for, and maxTokenValid is the longest.
-	tokenValid    = 24 * time.Hour
-	maxTokenValid = 30 * 24 * time.Hour
-)
+// tokenValid is how long a token can be used if nothing else is asked for.
+const tokenValid = 24 * time.Hour
 
 // CreateToken implements adminv1.AdminServiceServer.
 func (s *Server) CreateToken(
@@ -46,8 +46,9 @@ func (s *Server) createToken(
 	if req.GetValid() != nil {
 		valid = req.GetValid().AsDuration()
 	}
-	if valid <= 0 || valid > maxTokenValid {
-		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s", maxTokenValid, valid)
+	if valid <= 0 || valid > issuer.MaxTokenValid {
+		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
+			issuer.MaxTokenValid, valid)
 	}
 	if err := s.Parts.Issuer.MayJoin(req.GetGroup(), req.GetSite()); err != nil {
 		return nil, err
@@ -59,6 +60,11 @@ func (s *Server) createToken(
 	}
 	resp.Token = &catalogv1.JoinToken{Key: req.GetKey(), Group: req.GetGroup(), Site: req.GetSite(), CreatedBy: actor,
 		EndsAt: timestamppb.New(time.Now().Add(valid))}
+	table := s.Parts.Node.Catalog().Access()
+	issuer.Stamp(ctx, table, resp.GetToken())
+	if why := issuer.Void(table, resp.GetToken()); why != "" { // the member that forwarded the call did not know yet
+		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
+	}
 	s.Parts.WaitForLevel(ctx, catalog.AccessLevel)
 	if err := s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
 		AddToken: &catalogv1.AddToken{Token: resp.GetToken()}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
@@ -68,13 +74,15 @@ func (s *Server) createToken(
 	return resp, nil
 }
 
-// Tokens implements adminv1.AdminServiceServer.
+// Tokens implements adminv1.AdminServiceServer. People see the tokens of the groups that they may view.
 func (s *Server) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
 	return atHeadquarters(ctx, s, "list tokens", readCatalog, req, adminv1.AdminServiceClient.Tokens,
-		func(context.Context, *adminv1.TokensRequest, string) (*adminv1.TokensResponse, error) {
-			now := time.Now()
-			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(s.Parts.Node.Catalog().Tokens(),
-				func(t *catalogv1.JoinToken) bool { return !t.GetEndsAt().AsTime().After(now) })}, nil
+		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
+			now, snap := time.Now(), s.Parts.Node.Catalog()
+			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
+				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||
+					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
+			})}, nil
 		})
 }
 

@@ -69,6 +69,8 @@ type Caller struct {
 	access.Person
 	// Agent is set if an agent calls for itself.
 	Agent identity.ID
+	// Certified is when the certificate of a person was issued; zero: they have none, or it is not known.
+	Certified time.Time
 	// identity is the full identity of a person who logged in.
 	identity string
 	// ends is when a call of theirs ends that follows something; zero: never.
@@ -147,9 +149,10 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	}
 	ctx, cancel := context.WithCancelCause(with(ss.Context(), c))
 	defer cancel(nil)
-	s := &checkedStream{ServerStream: ss, ctx: ctx}
+	s := &checkedStream{ServerStream: ss, ctx: ctx, cancel: cancel}
 	s.check = func(req any) error {
 		err := g.admit(ss.Context(), m, c, req)
+		s.allowed = g.rule(m, c, req)
 		if !c.ends.IsZero() && follows(req) {
 			timer := time.AfterFunc(time.Until(c.ends), func() { cancel(errLoginEnded) })
 			context.AfterFunc(ctx, func() { timer.Stop() })
@@ -165,18 +168,21 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		s.check = nil
 	}
 	err = handler(srv, s)
-	if errors.Is(context.Cause(ctx), errLoginEnded) {
-		err = errLoginEnded
+	if cause := context.Cause(ctx); errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
+		err = cause
 	}
 	end(err)
 	return explained(ctx, err)
 }
 
-// checkedStream checks the request of a call with many answers when the handler reads it.
+// checkedStream checks the request of a call with many answers when the handler reads it. It ends the call at the
+// first message after the caller has lost the role for it.
 type checkedStream struct {
 	grpc.ServerStream
-	ctx   context.Context
-	check func(any) error
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	check   func(any) error // nil: the request was checked
+	allowed func() error    // nil: the request was not read yet
 }
 
 // Context implements grpc.ServerStream.
@@ -184,18 +190,46 @@ func (s *checkedStream) Context() context.Context { return s.ctx }
 
 // RecvMsg implements grpc.ServerStream.
 func (s *checkedStream) RecvMsg(m any) error {
-	if err := s.ServerStream.RecvMsg(m); err != nil || s.check == nil {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	return s.check(m)
+	if s.check != nil {
+		return s.check(m)
+	}
+	return s.recheck()
 }
 
-// teamsKey has the teams of the person whose call is forwarded.
-const teamsKey = "fanout-teams-bin"
+// SendMsg implements grpc.ServerStream.
+func (s *checkedStream) SendMsg(m any) error {
+	if err := s.recheck(); err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func (s *checkedStream) recheck() error {
+	if s.allowed == nil {
+		return nil
+	}
+	err := s.allowed()
+	if err != nil {
+		s.cancel(err)
+	}
+	return err
+}
+
+// These keys describe the person whose call is forwarded: their teams, and when their certificate was issued.
+const (
+	teamsKey     = "fanout-teams-bin"
+	certifiedKey = "fanout-certified"
+)
 
 func with(ctx context.Context, c Caller) context.Context {
 	for _, t := range c.Teams { // for the root, if the call is forwarded there
 		ctx = metadata.AppendToOutgoingContext(ctx, teamsKey, t)
+	}
+	if !c.Certified.IsZero() {
+		ctx = metadata.AppendToOutgoingContext(ctx, certifiedKey, c.Certified.Format(time.RFC3339Nano))
 	}
 	return context.WithValue(ctx, callerKey{}, c)
 }
@@ -223,12 +257,12 @@ func (g *Guard) identify(ctx context.Context, method string) (access.Method, Cal
 		}
 		return m, c, nil
 	}
-	id, ok := identity.PeerID(ctx)
+	id, cert, ok := identity.PeerCertificate(ctx)
 	if !ok {
 		return m, c, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 	}
 	if id.User != "" {
-		c.Name = access.NameOf(id.Group, id.User)
+		c.Name, c.Certified = access.NameOf(id.Group, id.User), identity.IssuedAt(cert)
 		return m, c, nil
 	}
 	c.Name, c.Agent = "site "+id.Site, id
@@ -248,6 +282,9 @@ func (g *Guard) identify(ctx context.Context, method string) (access.Method, Cal
 				len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
 			c.forwarded = kind == access.Members
 			c.Agent = identity.ID{}
+			for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
+				c.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
+			}
 		}
 	}
 	return m, c, nil
@@ -298,21 +335,37 @@ func (g *Guard) admit(ctx context.Context, m access.Method, c Caller, req any) e
 }
 
 // check refuses a person without the role for a request. req is nil if it is not known yet.
-func (g *Guard) check(m access.Method, c Caller, req any) error {
+func (g *Guard) check(m access.Method, c Caller, req any) error { return g.rule(m, c, req)() }
+
+// rule returns a function that checks a request against the roles at the time of each call.
+func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 	switch {
-	case c.Agent.Site != "", c.trusted, m.Anybody:
-		return nil
-	case m.Verb == "" && c.Name != access.Local:
-		return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", c.Name)
+	case c.Agent.Site != "", c.trusted, m.Anybody, m.Verb == "" && c.Name == access.Local:
+		return func() error { return nil }
 	case m.Verb == "":
-		return nil
-	}
-	if g.Ready != nil && c.Name != access.Local { // an empty table would allow everything
-		if err := g.Ready(); err != nil {
-			return err
+		return func() error {
+			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", c.Name)
 		}
 	}
-	return denied(access.Check(g.Tables.Access(), c.Person, g.action(m.VerbFor(req), req)))
+	if r, ok := req.(*adminv1.AddMemberRequest); ok { // its verb depends on the group, which it may leave out
+		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+	}
+	action := g.action(m.VerbFor(req), req)
+	_, filtered := req.(*adminv1.TokensRequest) // its handler leaves out the groups that the person may not view
+	return func() error {
+		if g.Ready != nil && c.Name != access.Local { // an empty table would allow everything
+			if err := g.Ready(); err != nil {
+				return err
+			}
+		}
+		table := g.Tables.Access()
+		if filtered {
+			if groups, _ := access.Views(table, c.Person); len(groups) > 0 {
+				return nil
+			}
+		}
+		return denied(access.Check(table, c.Person, action))
+	}
 }
 
 // groupOf returns the group that a request is about; "" is the group of this agent. What changes images or users counts

@@ -248,6 +248,10 @@ func TestGuard(t *testing.T) {
 			_, err := bob.AddMember(ctx, &adminv1.AddMemberRequest{Site: "gd-a"})
 			return err
 		}, "in group hq:"},
+		{"operator adds a site to headquarters", false, func(ctx context.Context) error {
+			_, err := dora.AddMember(ctx, &adminv1.AddMemberRequest{Site: "hq-c"})
+			return err
+		}, "role admin"},
 		{"operator of cities forgets one", false, forget(hugo, "hq/gd/sz"), ""},
 		{"operator of cities forgets the province", false, forget(hugo, "hq/gd/"), "in group hq/gd:"},
 		{"storing a plan", false, func(ctx context.Context) error {
@@ -309,6 +313,7 @@ func TestGuard(t *testing.T) {
 		"user/gina|gina|Revoke|gd-a alice|denied",
 		"user/gina|gina|SteerRollout approve|r1 app/web:1 hq/gd|denied",
 		"group/hq/gd/user/bob|hq/gd/bob|AddMember|gd-a|denied",
+		"user/dora|dora|AddMember|hq-c|denied",
 		"user/hugo|hugo|ForgetGroup|hq/gd/sz|done",
 		"user/hugo|hugo|ForgetGroup|hq/gd/|denied",
 		"user/alice|alice|SetPlan|nights old|done",

@@ -74,7 +74,11 @@ func (i *Issuer) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Joi
 func (i *Issuer) join(
 	ctx context.Context, a *identity.Authority, app *join.Application, token []byte,
 ) (*joinv1.JoinResponse, error) {
-	err := i.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
+	creator, err := i.creatorOf(ctx, token)
+	if err != nil {
+		return nil, err
+	}
+	err = i.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
 		Key: token, Group: app.GetGroup(), Site: app.GetSite(), UsedBy: app.KeySum}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
@@ -86,7 +90,6 @@ func (i *Issuer) join(
 	}
 	ctx, cancel := byItself(ctx)
 	defer cancel()
-	creator := i.creatorOf(ctx, token)
 	ctx = guard.For(ctx, creator)
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}}
 	if app.GetGroup() != i.Config.Group {
@@ -134,19 +137,24 @@ func (i *Issuer) join(
 	return res, nil
 }
 
-// creatorOf returns who made a token that was just used.
-func (i *Issuer) creatorOf(ctx context.Context, token []byte) string {
+// creatorOf returns who made a token, or an error if the token is void. The catalog refuses one that is not known.
+func (i *Issuer) creatorOf(ctx context.Context, token []byte) (string, error) {
 	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(sctx); err != nil {
-		i.Logger.Info("the newest tokens are not known here", "error", err)
+		return "", status.Error(codes.Unavailable, "checking the token: "+words.Error(err))
 	}
-	for _, t := range i.Node.Catalog().Tokens() {
-		if slices.Equal(t.GetKey(), token) {
-			return t.GetCreatedBy()
+	snap := i.Node.Catalog()
+	for _, t := range snap.Tokens() {
+		if !slices.Equal(t.GetKey(), token) {
+			continue
 		}
+		if why := Void(snap.Access(), t); why != "" {
+			return "", status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
+		}
+		return t.GetCreatedBy(), nil
 	}
-	return actor
+	return actor, nil
 }
 
 // byItself returns a context for calls that this agent makes for itself because of a request, which ends with it.

@@ -363,7 +363,13 @@ type JoinToken struct {
 	CreatedBy string `protobuf:"bytes,5,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
 	// used_by is the SHA-256 checksum of the public key (SubjectPublicKeyInfo) of the site that used the token.
 	// That site may use it again. Empty: not used yet.
-	UsedBy        []byte `protobuf:"bytes,6,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
+	UsedBy []byte `protobuf:"bytes,6,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
+	// created_at is when the token was made. Tokens of older versions lack this and the following fields.
+	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// creator_certified_at is when the certificate of created_by was issued. If that is not known, it is created_at.
+	CreatorCertifiedAt *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=creator_certified_at,json=creatorCertifiedAt,proto3" json:"creator_certified_at,omitempty"`
+	// creator_teams are those teams of created_by that had a role.
+	CreatorTeams  []string `protobuf:"bytes,9,rep,name=creator_teams,json=creatorTeams,proto3" json:"creator_teams,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -436,6 +442,27 @@ func (x *JoinToken) GetCreatedBy() string {
 func (x *JoinToken) GetUsedBy() []byte {
 	if x != nil {
 		return x.UsedBy
+	}
+	return nil
+}
+
+func (x *JoinToken) GetCreatedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return nil
+}
+
+func (x *JoinToken) GetCreatorCertifiedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreatorCertifiedAt
+	}
+	return nil
+}
+
+func (x *JoinToken) GetCreatorTeams() []string {
+	if x != nil {
+		return x.CreatorTeams
 	}
 	return nil
 }
@@ -934,7 +961,7 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\atrusted\x18\x02 \x03(\fR\atrusted\x129\n" +
 	"\n" +
-	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\xb4\x01\n" +
+	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\xe2\x02\n" +
 	"\tJoinToken\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
@@ -942,7 +969,11 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\aends_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06endsAt\x12\x1d\n" +
 	"\n" +
 	"created_by\x18\x05 \x01(\tR\tcreatedBy\x12\x17\n" +
-	"\aused_by\x18\x06 \x01(\fR\x06usedBy\">\n" +
+	"\aused_by\x18\x06 \x01(\fR\x06usedBy\x129\n" +
+	"\n" +
+	"created_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12L\n" +
+	"\x14creator_certified_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x12creatorCertifiedAt\x12#\n" +
+	"\rcreator_teams\x18\t \x03(\tR\fcreatorTeams\">\n" +
 	"\bAddToken\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\"\x1f\n" +
 	"\vDeleteToken\x12\x10\n" +
@@ -1013,15 +1044,17 @@ var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
 	13, // 7: fanout.catalog.v1.Revocation.at:type_name -> google.protobuf.Timestamp
 	13, // 8: fanout.catalog.v1.Authority.changed_at:type_name -> google.protobuf.Timestamp
 	13, // 9: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
-	4,  // 10: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
-	2,  // 11: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
-	3,  // 12: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
-	0,  // 13: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	13, // 10: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
+	13, // 11: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
+	4,  // 12: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
+	2,  // 13: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
+	3,  // 14: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
+	0,  // 15: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_access_proto_init() }

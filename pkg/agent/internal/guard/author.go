@@ -1,0 +1,55 @@
+package guard
+
+import (
+	"fmt"
+	"path"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// Author is a person who did something that takes effect later, such as a token or an approval.
+type Author struct {
+	access.Person
+	// Certified is when their certificate was issued. If that is not known, it is when they acted.
+	Certified time.Time
+}
+
+// AuthorOf returns an author of whom only the name and a time were stored. A person who logged in may be in any team.
+func AuthorOf(t *catalogv1.Access, name string, acted time.Time) Author {
+	a := Author{Person: access.Person{Name: name}, Certified: acted}
+	if strings.HasPrefix(name, access.OIDC) {
+		for _, b := range t.GetBindings() {
+			a.Teams = append(a.Teams, b.GetTeams()...)
+		}
+	}
+	return a
+}
+
+// Lost returns why the author could not do the same again, such as "was revoked by bob"; "" if they could.
+// hq is the path of headquarters, where they acted.
+func (a Author) Lost(t *catalogv1.Access, hq string, action access.Action) string {
+	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
+	site, isAgent := strings.CutPrefix(a.Name, "site ")
+	switch {
+	case a.Name == access.Local:
+		return ""
+	case a.Name == access.NameOf("", access.Local):
+		id.Group = ""
+	case isAgent:
+		id = identity.ID{Group: hq, Site: site}
+	}
+	for _, r := range t.GetRevocations() {
+		if r.GetId() == id.String() && a.Certified.Before(r.GetAt().AsTime()) {
+			return "was revoked by " + r.GetBy()
+		}
+	}
+	if !isAgent && access.Check(t, a.Person, action) != nil {
+		return fmt.Sprintf("no longer has the role to %s", action.Verb)
+	}
+	return ""
+}
