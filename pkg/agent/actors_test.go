@@ -16,7 +16,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/random"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -29,7 +28,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )
 
@@ -239,22 +237,7 @@ func (f *actors) push(s *joined) {
 // alice returns a client of an agent with alice's certificate.
 func (f *actors) alice(s *joined) adminv1.AdminServiceClient {
 	f.t.Helper()
-	dir := f.t.TempDir()
-	if err := identity.Issue(f.ca, identity.ID{User: "alice"}, identity.IssueOptions{OutDir: dir}); err != nil {
-		f.t.Fatal(err)
-	}
-	src, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile),
-		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}, nil)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen,
-		grpc.WithTransportCredentials(credentials.NewTLS(src.ClientTLS(nil))))
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	f.t.Cleanup(func() { _ = conn.Close() })
-	return adminv1.NewAdminServiceClient(conn)
+	return f.user("alice", s)
 }
 
 // propose changes the catalog of headquarters. Its agents may change the record meanwhile.

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -55,6 +56,11 @@ func (s *Server) startRollout(
 	if err := mayPublish(ctx, items); err != nil { // the request may name another target
 		return nil, err
 	}
+	if policy := rollout.Unapproved(s.Parts.Node.Catalog(), p, items); policy != nil && p.GetAllGroups() {
+		p.AllGroups = false
+		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
+			"requires an approval, and the plan has none before its wave", policy.GetName()))
+	}
 	items, unchanged, before := plans.Changing(p, items, req.GetRelease())
 	if before != nil {
 		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true}, nil
@@ -99,11 +105,16 @@ func (s *Server) startRollout(
 
 // mayPublish returns an error if the caller may not change the refs of a rollout.
 func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
-	concerned := access.Action{Verb: access.Publish}
+	return guard.Allow(ctx, concerning(access.Publish, items))
+}
+
+// concerning returns an action on the repositories of a rollout.
+func concerning(verb access.Verb, items []*catalogv1.RolloutItem) access.Action {
+	a := access.Action{Verb: verb}
 	for _, it := range items {
-		concerned.Repositories = append(concerned.Repositories, it.GetRepository())
+		a.Repositories = append(a.Repositories, it.GetRepository())
 	}
-	return guard.Allow(ctx, concerned)
+	return a
 }
 
 // Planner returns what finds out what a promotion would do.

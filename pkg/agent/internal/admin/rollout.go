@@ -107,9 +107,13 @@ func (s *Server) steerRollout(
 			return nil, err
 		}
 	}
+	verb, err := s.verbAfterLostApproval(ctx, r, req.GetVerb())
+	if err != nil {
+		return nil, err
+	}
 	unchanged, err := s.Parts.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id: req.GetId(), Verb: req.GetVerb(), Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
+			Id: req.GetId(), Verb: verb, Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
 		}}})
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
@@ -121,6 +125,19 @@ func (s *Server) steerRollout(
 		req.GetGroup(), "actor", actor)
 	return &adminv1.SteerRolloutResponse{Rollout: s.Parts.Node.Catalog().Rollout(req.GetId()),
 		Unchanged: unchanged}, nil
+}
+
+// verbAfterLostApproval returns the verb for the catalog. A paused rollout whose approver has lost the role continues
+// only with a new approval. The catalog records that as a resume.
+func (s *Server) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
+	why := rollout.LostApproval(s.Parts.Node.Catalog().Access(), s.Parts.Config.Group, r)
+	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
+		return verb, nil
+	}
+	if guard.Allow(ctx, concerning(access.Approve, r.GetItems())) != nil || guard.AllowApproval(ctx, r) != nil {
+		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), why)
+	}
+	return catalog.SteerResume, nil
 }
 
 // steerArchived answers a request about a rollout that is archived: nothing can change it.

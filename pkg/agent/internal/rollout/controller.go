@@ -196,6 +196,9 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		p = &progress{}
 		c.active[r.GetId()] = p
 	}
+	if c.pauseWithoutAuthor(ctx, o.snap.Access(), r) {
+		return
+	}
 	c.check(ctx, p, o.now, r)
 	seen := &catalogv1.ObserveRollout{Id: r.GetId(), Seen: r.GetVersion(), Check: p.result,
 		WindowOpen: c.windowOpen(r, o.now)}

@@ -6,17 +6,46 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
+// Unapproved returns the policy that keeps a release from groups that join; nil if none does. A plan that names only
+// headquarters needs no approval, and while no other group exists, it would count as a plan for all groups.
+// The catalog refuses all other plans that lack a required approval.
+func Unapproved(snap *catalog.Snapshot, p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
+	for _, w := range p.GetWaves() {
+		if len(w.GetGroups()) != 1 || grouppath.Parent(w.GetGroups()[0]) != "" || len(w.GetMatchLabels()) > 0 ||
+			slices.ContainsFunc(w.GetPatterns(), func(pattern string) bool { return pattern != w.GetGroups()[0] }) ||
+			slices.ContainsFunc(w.GetBefore(), func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }) {
+			return nil
+		}
+	}
+	for _, it := range items {
+		if policy := snap.PolicyFor(it.GetRepository()); policy.GetApproval() == catalog.ApprovalRequired {
+			return policy
+		}
+	}
+	return nil
+}
+
+// waveFor returns the wave of a rollout for a group that joined; -1: it has none. The policy may be newer than the
+// rollout, or an older version may have started it.
+func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
+	if Unapproved(snap, r.GetPlan(), r.GetItems()) != nil {
+		return -1
+	}
+	return plan.WaveFor(r.GetPlan(), g)
+}
+
 // LeavesOut reports whether a rollout that did not fail has no wave for a group, also not if the group joined later.
-func LeavesOut(r *catalogv1.Rollout, group string, labels map[string]string) bool {
+func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, labels map[string]string) bool {
 	if r == nil || catalog.Ended(r) && r.GetPhase() != catalog.RolloutSucceeded ||
 		slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group }) {
 		return false
 	}
-	return plan.WaveFor(r.GetPlan(), plan.Group{Path: group, Labels: labels}) < 0
+	return waveFor(snap, r, plan.Group{Path: group, Labels: labels}) < 0
 }
 
 // joined returns the groups that joined since a rollout started and that belong to one of its waves.
@@ -30,7 +59,7 @@ func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 	}
 	for _, path := range slices.Sorted(maps.Keys(o.groups)) {
 		g := plan.Group{Path: path, Labels: o.groups[path].GetLabels()}
-		if wave := plan.WaveFor(r.GetPlan(), g); wave >= 0 && !has[path] && !o.hotfixFirst(r, g) {
+		if wave := waveFor(o.snap, r, g); wave >= 0 && !has[path] && !o.hotfixFirst(r, g) {
 			out = append(out, &catalogv1.JoinedGroup{Group: path, Wave: uint32(wave)})
 		}
 	}
@@ -42,7 +71,7 @@ func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 // group.
 func (o *observer) hotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	return slices.ContainsFunc(hotfixes(o.snap, r), func(over *catalogv1.Rollout) bool {
-		has, reaches := willReach(over, g)
+		has, reaches := willReach(o.snap, over, g)
 		return reaches && (!has || catalog.Ended(r))
 	})
 }
@@ -62,16 +91,16 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 }
 
 // willReach reports whether a rollout will still release to a group, and has it already. Otherwise the group joins it soon.
-func willReach(r *catalogv1.Rollout, g plan.Group) (has, reaches bool) {
+func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (has, reaches bool) {
 	if slices.ContainsFunc(r.GetGroups(), func(x *catalogv1.RolloutGroup) bool { return x.GetGroup() == g.Path }) {
 		return true, catalog.Unreached(r)[g.Path]
 	}
-	return false, plan.WaveFor(r.GetPlan(), g) >= 0
+	return false, waveFor(snap, r, g) >= 0
 }
 
 // behind returns the rollout that a group must get before another one, whose wave for the group has come; nil: there is none.
 func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) *catalogv1.Rollout {
-	wave := plan.WaveFor(r.GetPlan(), g)
+	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {
 		if x.GetGroup() == g.Path {
 			wave = int(x.GetWave())
@@ -81,7 +110,7 @@ func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) *catalog
 		return nil
 	}
 	for _, over := range hotfixes(snap, r) {
-		if _, reaches := willReach(over, g); !reaches {
+		if _, reaches := willReach(snap, over, g); !reaches {
 			continue
 		}
 		if first := behind(snap, over, g); first != nil {

@@ -147,3 +147,32 @@ func TestRollouts_JoinedBelowAHotfix(t *testing.T) {
 		})
 	}
 }
+
+// TestRollouts_JoinedWithoutApproval: a release that only headquarters had, as an older version stored it, reaches a
+// group that joins only if it was approved or needs no approval.
+func TestRollouts_JoinedWithoutApproval(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		policy string
+		before []*catalogv1.Gate
+		want   string
+	}{{"", nil, digestNew}, {catalog.ApprovalRequired, nil, digestOld}, {catalog.ApprovalRequired, []*catalogv1.Gate{approval()}, digestNew}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := fakes(t, "hq")
+			defer func() { f.stop() }()
+			f.raise()
+			f.must(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{
+				{Name: "releases", Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, Approval: c.policy}}}}})
+			f.start(&catalogv1.Wave{Name: "try", Groups: []string{"hq"}, Patterns: []string{"hq"}, Before: c.before})
+			if c.before != nil {
+				f.steer(catalog.SteerApprove, "")
+			}
+			r := f.await(catalog.RolloutSucceeded, time.Minute, "hq")
+			f.follow("hq/gd")
+			time.Sleep(3 * joinEvery)
+			if got := f.shownAt("hq/gd"); got != c.want || LeavesOut(f.catalog(), r, "hq/gd", nil) != (got == digestOld) {
+				t.Errorf("policy %q, %d approvals: the province shows %s", c.policy, len(c.before), got)
+			}
+		})
+	}
+}

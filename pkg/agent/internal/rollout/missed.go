@@ -27,7 +27,7 @@ func Missed(
 	case catalog.UndoneOf(r) != nil: // other groups have not returned yet
 		t := causes.Undone(r)
 		return t.GetSummary() + "; its content is here", t
-	case LeavesOut(r, group, labels):
+	case LeavesOut(snap, r, group, labels):
 		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, again())
 	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:
 		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], again)

@@ -1,0 +1,97 @@
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A rollout moves tags for days in the name of the people who started and approved it. If one of them loses the right
+// to do so, it pauses. Somebody who has that right and resumes it takes their place.
+
+// movesForward reports whether a rollout has not ended and is not being rolled back. It may be paused.
+func movesForward(r *catalogv1.Rollout) bool {
+	return !catalog.Ended(r) && r.GetPhase() != catalog.RolloutRollingBack &&
+		r.GetResumePhase() != catalog.RolloutRollingBack
+}
+
+// lost returns why nobody is responsible any more for what a person did to a rollout at some time; "" if somebody is.
+func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, by string, at time.Time) string {
+	action := access.Action{Verb: verb, Group: hq}
+	for _, it := range r.GetItems() {
+		action.Repositories = append(action.Repositories, it.GetRepository())
+	}
+	why := guard.AuthorOf(t, by, at).Lost(t, hq, action)
+	if why == "" {
+		return ""
+	}
+	paused := false // for this person
+	for _, s := range r.GetSteps() {
+		paused = paused || s.GetActor() == "fanout" && strings.HasPrefix(s.GetText(), catalog.SteerPause+": "+by+", ")
+		did, _, _ := strings.Cut(s.GetText(), ":")
+		resumed := did == catalog.SteerResume || strings.HasPrefix(did, catalog.SteerContinue+" ")
+		when := s.GetAt().AsTime()
+		if !resumed || when.Before(at) || !paused && !when.After(t.GetChangedAt().AsTime()) {
+			continue // a resume counts only after the loss
+		}
+		next := guard.AuthorOf(t, s.GetActor(), when)
+		if next.Lost(t, hq, action) == "" &&
+			(verb != access.Approve || access.MayApprove(t, next.Person, r.GetActor()) == nil) {
+			return ""
+		}
+	}
+	return why
+}
+
+// LostApproval returns why the last approval of a rollout no longer counts; "" if it does, or if none is needed.
+func LostApproval(t *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
+	var last *catalogv1.RolloutGate
+	for i, w := range r.GetWaves() {
+		plan := r.GetPlan().GetWaves()[i]
+		for _, g := range w.GetGates() {
+			gates := plan.GetBefore()
+			if g.GetAfter() {
+				gates = plan.GetAfter()
+			}
+			if gates[g.GetIndex()].GetApproval() != nil {
+				last = g
+			}
+		}
+	}
+	if last.GetResult() != catalog.GatePassed || !movesForward(r) { // or the next approval is being asked for
+		return ""
+	}
+	if why := lost(t, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime()); why != "" {
+		return fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
+			last.GetBy(), why, r.GetId())
+	}
+	return ""
+}
+
+// pauseWithoutAuthor pauses a rollout for which nobody is responsible any more, and reports whether it is one.
+func (c *Controller) pauseWithoutAuthor(ctx context.Context, t *catalogv1.Access, r *catalogv1.Rollout) bool {
+	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
+		return false
+	}
+	reason := LostApproval(t, c.Group, r)
+	if why := lost(t, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
+		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
+			r.GetActor(), why)
+	}
+	if reason == "" {
+		return false
+	}
+	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+		Id: r.GetId(), Verb: catalog.SteerPause, Reason: oneLineUpTo(reason, maxGroupReason)}}})
+	if err != nil && ctx.Err() == nil {
+		c.Logger.Warn("can't pause a rollout; retrying every second", "rollout", r.GetId(), "error", err)
+	}
+	return true
+}

@@ -1,0 +1,192 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/login"
+	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	enroll "github.com/fanout-io/fanout/pkg/join"
+)
+
+// user returns a client of an agent with a new certificate of a user.
+func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
+	f.t.Helper()
+	dir := f.t.TempDir()
+	if err := identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}); err != nil {
+		f.t.Fatal(err)
+	}
+	src, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile),
+		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}, nil)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen,
+		grpc.WithTransportCredentials(credentials.NewTLS(src.ClientTLS(nil))))
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.t.Cleanup(func() { _ = conn.Close() })
+	return adminv1.NewAdminServiceClient(conn)
+}
+
+// tokenOf is token for a user.
+func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enroll.Enrollment {
+	f.t.Helper()
+	token := enroll.NewToken()
+	var r *adminv1.CreateTokenResponse
+	waitFor(f.t, "a token for "+site, func() (err error) {
+		r, err = c.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{Group: group, Site: site, Key: token.Key()})
+		return err
+	})
+	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(), Site: enroll.Site{
+		Dir: filepath.Join(f.t.TempDir(), "etc"), DataDir: f.t.TempDir(), Group: group, Name: site, Host: nextHost(),
+		Registry: config.Registry{Type: "none"}}}
+}
+
+func setRoles(t *testing.T, s *admin.Server, bindings ...*catalogv1.AccessBinding) {
+	t.Helper()
+	waitFor(t, "the roles apply", func() error {
+		_, err := s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: bindings}})
+		return err
+	})
+}
+
+func role(name, user string, groups ...string) *catalogv1.AccessBinding {
+	return &catalogv1.AccessBinding{Role: name, Users: []string{user}, Groups: groups}
+}
+
+// TestTokens_EndWithTheRightsOfTheirCreator: also when the rights come back. An operator sees and deletes the tokens of
+// their own groups.
+func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
+	t.Parallel()
+	f := newIssuing(t, time.Hour)
+	root := &admin.Server{Parts: f.hq.admin, Local: true}
+	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**", "hq/hn/**"))
+	alice, bob := f.user("alice", f.hq), f.user("bob", f.hq)
+	stolen, narrowed, kept := f.tokenOf(alice, "hq", "hq-b"), f.tokenOf(bob, "hq/hn", "hn-a"), f.tokenOf(bob, "hq/gd", "gd-a")
+	pasted := f.tokenOf(bob, "hq/gd", "gd-b")
+	if list, err := bob.Tokens(t.Context(), &adminv1.TokensRequest{}); err != nil || len(list.GetTokens()) != 3 {
+		t.Errorf("bob sees %v, %v", list, err)
+	}
+	if _, err := f.user("mallory", f.hq).Tokens(t.Context(), &adminv1.TokensRequest{}); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("without a role: %v", err)
+	}
+	if _, err := bob.DeleteToken(t.Context(), &adminv1.DeleteTokenRequest{Key: pasted.Token.Key(), Group: "hq/gd"}); err != nil {
+		t.Error(err)
+	}
+	refused := func(e *enroll.Enrollment) {
+		t.Helper()
+		if _, err := e.Enroll(t.Context()); err == nil || !strings.Contains(err.Error(), "this token is not valid") {
+			t.Errorf("%s: %v", e.Site.Name, err)
+		}
+	}
+	if _, err := root.Revoke(t.Context(), &adminv1.RevokeRequest{User: "alice"}); err != nil {
+		t.Fatal(err)
+	}
+	refused(stolen)
+	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**"))
+	waitFor(t, "the tokens are deleted", func() error {
+		if left := f.hq.Node.Catalog().Tokens(); len(left) != 1 {
+			return fmt.Errorf("left: %v", left)
+		}
+		return nil
+	})
+	setRoles(t, root, role("admin", "alice"), role("operator", "bob"))
+	refused(narrowed)
+	for _, e := range []*enroll.Enrollment{kept, f.tokenOf(f.user("alice", f.hq), "hq/sc", "sc-a")} {
+		if _, err := e.Enroll(t.Context()); err != nil {
+			t.Errorf("%s: %v", e.Site.Name, err)
+		}
+	}
+}
+
+// TestApproval_GivenAgain: when its approver has lost the role, a publisher can't resume a rollout, and another approver
+// can approve it.
+func TestApproval_GivenAgain(t *testing.T) {
+	t.Parallel()
+	hq := runTree(t, nil, "hq")["hq"]
+	s := &admin.Server{Parts: hq.admin, Local: true}
+	setRoles(t, s, role("approver", "oidc:carol"))
+	hq.push("prod/web:1")
+	r, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, As: "live",
+		Plan: planOf("{name: one, groups: [hq], soak: 1h, gates: {before: [approval: {}]}}")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := r.GetRollout().GetId()
+	steer := func(person, verb string) error {
+		req := &adminv1.SteerRolloutRequest{Id: id, Verb: verb}
+		_, err := hq.guard(guard.Login).Do(guard.WithLogin(t.Context(), &login.Person{Name: person}),
+			adminv1.AdminService_SteerRollout_FullMethodName, req,
+			func(ctx context.Context, _ any) (any, error) { return s.SteerRollout(ctx, req) })
+		return err
+	}
+	if err := steer("carol", catalog.SteerApprove); err != nil {
+		t.Fatal(err)
+	}
+	setRoles(t, s, role("approver", "oidc:dave"), role("publisher", "oidc:paul"))
+	hq.reaches(id, catalog.RolloutPaused)
+	if err := steer("paul", catalog.SteerResume); err == nil || !strings.Contains(err.Error(), "needs a new approval") {
+		t.Errorf("a publisher resumes: %v", err)
+	}
+	if err := steer("dave", catalog.SteerApprove); err != nil {
+		t.Fatal(err)
+	}
+	hq.reaches(id, catalog.RolloutSoaking)
+}
+
+func planOf(wave string) []byte {
+	return fmt.Appendf(nil, "{apiVersion: fanout/v1, kind: Plan, metadata: {name: try}, spec: {waves: [%s]}}", wave)
+}
+
+// TestPromote_HeadquartersAlone: where an approval is required, a release without one is not for groups that join, so it
+// never becomes what everybody shows. A member that was added and has never run holds up no promotion.
+func TestPromote_HeadquartersAlone(t *testing.T) {
+	t.Parallel()
+	hq := runTree(t, nil, "hq")["hq"]
+	s := &admin.Server{Parts: hq.admin, Local: true}
+	waitFor(t, "the policy applies", func() error {
+		_, err := s.SetPolicies(t.Context(), &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{{Name: "releases",
+			Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, Approval: catalog.ApprovalRequired}}})
+		return err
+	})
+	if _, err := s.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "tomorrow", RaftAddress: agenttest.ClosedAddr(t)}); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		pushed, promoted, gates string
+		all                     bool
+	}{
+		{"prod/a:1", "prod/a:1", "", false},
+		{"prod/b:1", "prod/b*:1", ", gates: {after: [approval: {}]}", false},
+		{"prod/c:1", "prod/c:1", ", gates: {before: [approval: {}]}", true},
+		{"app/d:1", "app/d:1", "", true},
+	} {
+		hq.push(c.pushed)
+		r, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{c.promoted}, As: "live",
+			Plan: planOf("{name: one, groups: [hq]" + c.gates + "}")})
+		warnings := strings.Join(r.GetWarnings(), "; ")
+		if err != nil || r.GetRollout().GetPlan().GetAllGroups() != c.all || strings.Contains(warnings, "join later") == c.all ||
+			strings.Contains(warnings, "tomorrow") {
+			t.Errorf("%+v: %v, %v", c, r, err)
+		}
+	}
+}
