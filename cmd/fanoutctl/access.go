@@ -106,38 +106,36 @@ machine may always do everything there, through its socket.`,
 // actions has what each command needs, by the method that it calls. Commands that only read need the role viewer.
 var actions = map[string]string{
 	"publish": "Publish", "unpublish": "Unpublish", "undo": "Undo", "promote": "StartRollout",
-	"rollout approve": "approve", "rollout reject": "approve", "rollout continue": "approve",
+	"rollout approve": "SteerRollout", "rollout reject": "SteerRollout", "rollout continue": "SteerRollout",
 	"rollout pause": "SteerRollout", "rollout resume": "SteerRollout", "rollout skip": "SteerRollout",
 	"rollout retry": "SteerRollout", "rollout abort": "SteerRollout", "rollout rollback": "SteerRollout",
 	"conflicts settle": "SettleConflict", "deletions allow": "AllowDeletions", "deletions restore": "RestoreDeletions",
 	"policy apply": "SetPolicies", "policy delete": "SetPolicies", "plan apply": "SetPlan", "plan delete": "SetPlan", "release apply": "StartRollout", "release diff": "StartRollout",
 	"access apply": "SetAccess", "access delete": "SetAccess",
-	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "repair",
+	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",
-	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca unrevoke": "Revoke",
-	"token create": "CreateToken", "token delete": "CreateToken",
+	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
+	"token create": "CreateToken", "token delete": "DeleteToken",
 	"epoch accept": "AcceptEpoch", "audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 }
 
 // verbOf returns what a command needs in a group.
 func verbOf(command, group string) access.Verb {
-	var request any
-	switch command {
-	case "token create":
-		request = &adminv1.CreateTokenRequest{Group: group}
-	case "ca unrevoke":
-		request = &adminv1.RevokeRequest{Undo: true}
-	}
-	switch method := actions[command]; method {
-	case "":
+	method, changes := actions[command]
+	if !changes {
 		return access.View
-	case "approve":
-		return access.Approve
-	case "repair":
-		return access.Operate
-	default:
-		return access.Methods["/fanout.admin.v1.AdminService/"+method].VerbFor(request)
 	}
+	request := map[string]any{
+		"CreateToken":  &adminv1.CreateTokenRequest{Group: group},
+		"AddMember":    &adminv1.AddMemberRequest{Group: group},
+		"Verify":       &adminv1.VerifyRequest{Repair: true},
+		"SteerRollout": &adminv1.SteerRolloutRequest{Verb: strings.TrimPrefix(command, "rollout ")},
+		"Revoke":       &adminv1.RevokeRequest{Undo: command == "ca unrevoke"},
+	}[method]
+	if command == "ca revoke user" {
+		request = &adminv1.RevokeRequest{User: "anybody"}
+	}
+	return access.Methods["/fanout.admin.v1.AdminService/"+method].VerbFor(request)
 }
 
 func (a *app) accessCanCommand() *cobra.Command {
@@ -188,8 +186,8 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, about s
 		return "", "", wrongUsage(`there is no command "`+fields[0]+`"`, "To list the commands, run: fanoutctl help")
 	}
 	command = strings.TrimPrefix(found.CommandPath(), root.Name()+" ")
-	if len(rest) > 0 && rest[0] == "--repair" && command == "verify" {
-		command, rest = command+" --repair", rest[1:]
+	if len(rest) > 0 && actions[command+" "+rest[0]] != "" {
+		command, rest = command+" "+rest[0], rest[1:]
 	}
 	if found.HasSubCommands() || len(rest) > 1 {
 		return "", "", wrongUsage(`"`+strings.Join(fields, " ")+`" is not one command with one REF or GROUP`, "To see the commands, run: fanoutctl help "+command)
@@ -201,7 +199,7 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, about s
 func permission(t *catalogv1.Access, p access.Person, command, about, group string) view.Permission {
 	act := access.Action{Verb: verbOf(command, cmp.Or(about, group)), Group: group}
 	switch {
-	case about == "":
+	case about == "", command == "ca revoke user":
 	case act.Verb == access.Publish || act.Verb == access.Approve:
 		repository, _, _ := strings.Cut(about, ":")
 		act.Repositories = []string{repository}

@@ -51,6 +51,9 @@ func TestAccess(t *testing.T) {
 		{"can dan token create hq/gd --team operators", exitOK, "yes"},
 		{"can dan token create hq --team operators", exitFailed, "role admin"},
 		{"can dan ca unrevoke --team operators", exitFailed, "role admin"},
+		{"can dan ca revoke user --team operators", exitFailed, "role admin"},
+		{"can dan member add hq --team operators", exitFailed, "role admin"},
+		{"can dan token delete hq --team operators", exitOK, "yes"},
 		{"can ci tree", exitOK, "yes"},
 		{"can ci harbor cutover", exitFailed, "role admin"},
 		{"can mallory tree", exitFailed, "role viewer"},
@@ -91,7 +94,7 @@ func TestActions_NameCommands(t *testing.T) {
 	}
 	walk(root)
 	for name := range actions {
-		if name == "verify --repair" {
+		if name == "verify --repair" || name == "ca revoke user" {
 			continue
 		}
 		if commands[name] == nil {
