@@ -102,6 +102,7 @@ type Agent struct {
 	// registryCert returns the certificate of registry.tls; nil: none is configured.
 	registryCert func() *tls.Certificate
 	started      atomic.Bool   // see Agent.starting
+	reported     atomic.Bool   // see Agent.hasReported
 	serving      chan struct{} // see Agent.Serving
 
 	initialAccess *catalogv1.Access // see applyInitialAccess

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 )
 
@@ -91,7 +92,7 @@ func (a *Agent) checks() map[string]string {
 	}
 	check("catalog", a.Node.Catalog().Position().GetEpoch() != "", "no catalog was received yet")
 	if checks["catalog"] == "ok" {
-		check("catalog", a.Replayed(), "the log of the group is not replayed yet")
+		check("catalog", a.hasReported(), "the log of the group is not replayed yet")
 	}
 	if a.Registry != nil {
 		checks["registry"] = "ok"
@@ -105,6 +106,15 @@ func (a *Agent) checks() map[string]string {
 		check("sweep", swept, why)
 	}
 	return checks
+}
+
+// hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.
+func (a *Agent) hasReported() bool {
+	if !a.reported.Load() && a.started.Load() {
+		h := overview.FindSite(a.Node.Health(), a.Config.Site)
+		a.reported.Store(h.GetState() != "unknown" && !h.GetStarting())
+	}
+	return a.reported.Load()
 }
 
 // ready answers /readyz: whether the agent can work, and with ?verbose also the result of each check.

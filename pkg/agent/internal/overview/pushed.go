@@ -118,8 +118,7 @@ func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
 		return nil
 	}
 	for _, h := range o.Node.Health().Sites {
-		answers := !IsSilent(h) || h.GetSite() == o.Config.Site // just after a start, its own report lags behind
-		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && answers {
+		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && !IsSilent(h) {
 			sites = append(sites, h)
 		}
 	}
