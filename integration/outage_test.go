@@ -248,7 +248,7 @@ func TestPushToASiteWithoutACatalogIsFound(t *testing.T) {
 		return err
 	})
 	digest := push(t, a, "app/web:1", image(t, mib, 1))
-	eventually(t, "hq-a checks it", func() error {
+	eventually(t, "hq-a notices it", func() error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if !strings.Contains(a.log.String(), "app/web:1") {

@@ -102,6 +102,7 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 			a.history.Pushes.Add(ev.Repository+":"+ev.Tag, ev.Digest, ev.Actor, at)
 			a.history.StorePush(catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}, ev.Digest, at)
 		}
+		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 		a.publisher.ExpectChange(k, change, publish.FirstCheck)
 		a.Queue.Add(k)
 	case ev.Digest != "" && a.Config.Headquarters() && ev.Action == registry.ActionPush:

@@ -31,6 +31,12 @@ func TestWhere_FindsPush(t *testing.T) {
 	m.cfg.Sweep.Interval = time.Hour
 	m.start().ready()
 	m.leaves("app/old:1")
+	waitFor(t, "the sweep is reported", func() error {
+		if len(m.overview.UnreadRegistries()) == 0 {
+			return errors.New("not yet")
+		}
+		return nil
+	})
 	s := &admin.Server{Parts: m.admin, Local: true}
 	where := func(ref string) (*adminv1.WhereResponse, error) {
 		out := &whereStream{}
