@@ -75,6 +75,7 @@ export const fixes = [
   ["report it with the log of %s", "附上 {0} 的日志报告此错误"],
   // agents, and the network between them
   ["upgrade the agent of %s", "升级 {0} 的代理"],
+  ["stop the agent that is the copy; if it should be another site, let it join under a new name with an empty dataDir", "停止作为副本的那个代理；若它应是另一个站点，请清空 dataDir 并用新名称加入"],
   ["start the agent of %s, or fix the network to it", "启动 {0} 的代理，或修复到它的网络"],
   ["start the agents beside the registries of %s, or fix the network to them", "启动 {0} 各镜像仓库旁的代理，或修复到它们的网络"],
   ["start the other agents of %s, or fix the network to them", "启动 {0} 的其他代理，或修复到它们的网络"],
