@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -111,6 +112,6 @@ func TestElected(t *testing.T) {
 				return nil
 			}
 		}
-		return local.ErrNoCatalog
+		return errors.New("no election was reported")
 	})
 }

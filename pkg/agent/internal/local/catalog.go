@@ -2,7 +2,6 @@ package local
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -13,9 +12,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
-
-// ErrNoCatalog means that this member has not read its catalog since the start.
-var ErrNoCatalog = errors.New("the catalog was not read yet")
 
 // replayPoll is how often WaitForCatalog asks. The replay may end without a change of the catalog.
 const replayPoll = 50 * time.Millisecond

@@ -16,11 +16,6 @@ func IsOld(st store.RefState) bool {
 	return st.Existing || st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
 }
 
-// IsBlank reports whether a state does not say what the tag showed.
-func IsBlank(st store.RefState) bool {
-	return st.Base == "" && st.BaseRevision == 0 && st.Intent == ""
-}
-
 // MarkDelivered stores that the registry shows a record, and that this was seen after since. If the registry
 // was found wiped or restored after that time, it is not believed to show the record.
 func (s *Site) MarkDelivered(ref catalog.Ref, rec *catalogv1.Record, since time.Time) error {

@@ -6,7 +6,6 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -32,7 +31,7 @@ func (o *Overview) Named(ref catalog.Ref) (*catalogv1.Record, error) {
 
 // NoSettings is the error where the catalog has no settings yet.
 func NoSettings() error {
-	return status.Errorf(codes.Unavailable, "%v; the group may have no root: try again", local.ErrNoCatalog)
+	return status.Error(codes.Unavailable, "the catalog was not read yet; the group may have no root: try again")
 }
 
 // NotPublishable is the error for a ref that headquarters does not publish.

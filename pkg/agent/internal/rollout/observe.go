@@ -21,9 +21,9 @@ const (
 	// failedAttempts is how often a ref must fail in a row at a site before its group counts as failed: a restart of
 	// the registry is no failure.
 	failedAttempts = 5
-	// MaxAccepted is the number of held refs that a site lists. A site of an earlier release reports nothing of
+	// maxHeldListed is the number of held refs that a site without an index lists. It reports nothing about
 	// the others.
-	MaxAccepted = 200
+	maxHeldListed = 200
 )
 
 // FabricView is what the root of headquarters knows of all sites at one moment.
@@ -308,7 +308,7 @@ func (o *observer) site(
 	switch {
 	case p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom():
 		return catalog.ObservedPending, "more refs are pending there than the site lists"
-	case p == nil && h.GetIndexSum() == 0 && h.GetPendingTotal() >= MaxAccepted &&
+	case p == nil && h.GetIndexSum() == 0 && h.GetPendingTotal() >= maxHeldListed &&
 		o.mayHold(r, g.GetGroup(), h, rec):
 		return catalog.ObservedPending, "more refs are held there than the site lists"
 	case p.GetState() == "accepted" && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
