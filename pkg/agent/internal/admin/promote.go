@@ -105,16 +105,7 @@ func (s *Server) startRollout(
 
 // mayPublish returns an error if the caller may not change the refs of a rollout.
 func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
-	return guard.Allow(ctx, concerning(access.Publish, items))
-}
-
-// concerning returns an action on the repositories of a rollout.
-func concerning(verb access.Verb, items []*catalogv1.RolloutItem) access.Action {
-	a := access.Action{Verb: verb}
-	for _, it := range items {
-		a.Repositories = append(a.Repositories, it.GetRepository())
-	}
-	return a
+	return guard.Allow(ctx, rollout.Action(access.Publish, items))
 }
 
 // Planner returns what finds out what a promotion would do.

@@ -134,7 +134,8 @@ func (s *Server) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout
 	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
 		return verb, nil
 	}
-	if guard.Allow(ctx, concerning(access.Approve, r.GetItems())) != nil || guard.AllowApproval(ctx, r) != nil {
+	if guard.Allow(ctx, rollout.Action(access.Approve, r.GetItems())) != nil ||
+		guard.AllowApproval(ctx, r) != nil {
 		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), why)
 	}
 	return catalog.SteerResume, nil

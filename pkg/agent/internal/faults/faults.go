@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
@@ -63,8 +64,7 @@ func GrantsOnly(t *catalogv1.Access) []string {
 func Plans(stored []*catalogv1.StoredPlan) (out []string) {
 	for _, p := range stored {
 		if _, err := plan.Parse("plan "+p.GetName(), p.GetFile(), time.LoadLocation); err != nil {
-			first, _, _ := strings.Cut(err.Error(), "\n")
-			out = append(out, first)
+			out = append(out, words.FirstLine(err.Error()))
 		}
 	}
 	return out

@@ -151,5 +151,5 @@ func (k *Keeper) aloneHere(ctx context.Context) (bool, error) {
 // hasNewestCatalog reports whether this site has all that headquarters has published, as far as its group knows.
 func (k *Keeper) hasNewestCatalog() bool {
 	snap, roster := k.Node.Catalog(), k.Node.Roster()
-	return snap.Position().GetEpoch() != "" && snap.Resyncing() == "" && roster.CutOff == nil && snap.Position().GetRevision() >= roster.Head
+	return isComplete(snap) && roster.CutOff == nil && snap.Position().GetRevision() >= roster.Head
 }

@@ -16,6 +16,15 @@ import (
 // A rollout moves tags for days in the name of the people who started and approved it. If one of them loses the right
 // to do so, it pauses. Somebody who has that right and resumes it takes their place.
 
+// Action returns an action on the repositories of a rollout.
+func Action(verb access.Verb, items []*catalogv1.RolloutItem) access.Action {
+	a := access.Action{Verb: verb}
+	for _, it := range items {
+		a.Repositories = append(a.Repositories, it.GetRepository())
+	}
+	return a
+}
+
 // movesForward reports whether a rollout has not ended and is not being rolled back. It may be paused.
 func movesForward(r *catalogv1.Rollout) bool {
 	return !catalog.Ended(r) && r.GetPhase() != catalog.RolloutRollingBack &&
@@ -24,10 +33,8 @@ func movesForward(r *catalogv1.Rollout) bool {
 
 // lost returns why nobody is responsible any more for what a person did to a rollout at some time; "" if somebody is.
 func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, by string, at time.Time) string {
-	action := access.Action{Verb: verb, Group: hq}
-	for _, it := range r.GetItems() {
-		action.Repositories = append(action.Repositories, it.GetRepository())
-	}
+	action := Action(verb, r.GetItems())
+	action.Group = hq
 	why := guard.AuthorOf(t, by, at).Lost(t, hq, action)
 	if why == "" {
 		return ""
