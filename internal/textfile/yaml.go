@@ -42,6 +42,22 @@ const (
 	maxKeys = 4096
 )
 
+// ParseYAML returns the text of a file and its first YAML document, which is safe to decode.
+func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
+	text, flaw := Decode(data)
+	if flaw == nil {
+		doc = &yaml.Node{}
+		if err := yaml.Unmarshal(text, doc); err != nil {
+			return nil, nil, err
+		}
+		flaw = Undecodable(doc)
+	}
+	if flaw != nil {
+		return nil, nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
+	}
+	return text, doc, nil
+}
+
 // Oversized returns a flaw if aliases make a document too large to read, or nil.
 func Oversized(doc *yaml.Node) *Flaw {
 	sizes := map[*yaml.Node]int{} // of anchors, which come before their aliases

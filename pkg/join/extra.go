@@ -57,16 +57,9 @@ func (s *Site) ReadSettings(file string) error {
 
 // parseExtra parses further keys.
 func parseExtra(data []byte) (*yaml.Node, error) {
-	doc := &yaml.Node{}
-	text, flaw := textfile.Decode(data)
-	if flaw == nil {
-		if err := yaml.Unmarshal(text, doc); err != nil {
-			return nil, err
-		}
-		flaw = textfile.Undecodable(doc)
-	}
-	if flaw != nil {
-		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
+	_, doc, err := textfile.ParseYAML(data)
+	if err != nil {
+		return nil, err
 	}
 	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
 		return nil, errors.New("has no keys with values, as a configuration has")

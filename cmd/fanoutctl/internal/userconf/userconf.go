@@ -90,16 +90,9 @@ func Load(path string) (*File, error) {
 
 // Parse parses a configuration. Unknown keys are errors.
 func Parse(b []byte) (*File, error) {
-	text, flaw := textfile.Decode(b)
-	if flaw != nil {
-		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
-	}
-	var doc yaml.Node
-	if err := yaml.Unmarshal(text, &doc); err != nil {
+	text, _, err := textfile.ParseYAML(b)
+	if err != nil {
 		return nil, err
-	}
-	if flaw := textfile.Undecodable(&doc); flaw != nil {
-		return nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
 	}
 	c := &File{}
 	dec := yaml.NewDecoder(bytes.NewReader(text))
