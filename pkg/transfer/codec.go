@@ -30,11 +30,6 @@ const (
 	socketBuffer  = 128 << 10
 )
 
-// KeepaliveTimeout is how long earlier versions wait for the answer to a ping.
-//
-// Deprecated: it is too short for a slow link, and no connection uses it.
-const KeepaliveTimeout = 5 * time.Second
-
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // ServerOptions returns the options that every gRPC server of fanout needs; the caller adds credentials and

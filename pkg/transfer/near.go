@@ -26,14 +26,14 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 		cancel()
 		return nil, wireError(ctx, err)
 	}
-	r := &remoteRange{recv: stream.RecvMsg, a: expected{pos: req.GetOffset(), end: end}}
+	r := &remoteRange{recv: stream.RecvMsg, want: expected{pos: req.GetOffset(), end: end}}
 	return &origin{name: "near", read: r.read, close: cancel}, nil
 }
 
 // remoteRange reads the messages of a Fetch from another site as bytes.
 type remoteRange struct {
 	recv func(m any) error
-	a    expected
+	want expected
 	rest []byte
 }
 
@@ -53,16 +53,16 @@ func (r *remoteRange) next(ctx context.Context) error {
 	defer m.free()
 	err := r.recv(m)
 	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.a.pos, r.a.end)
+		return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.want.pos, r.want.end)
 	}
 	if err != nil {
 		return wireError(ctx, err)
 	}
 	n := m.size()
-	if err := r.a.check(m, n); err != nil {
+	if err := r.want.check(m, n); err != nil {
 		return err
 	}
-	r.a.pos += int64(n)
+	r.want.pos += int64(n)
 	r.rest = r.rest[:0]
 	return m.each(func(b []byte) error {
 		r.rest = append(r.rest, b...)

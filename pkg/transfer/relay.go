@@ -130,7 +130,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		return nil, wireError(ctx, err)
 	}
 	w.follow(stream.Context())
-	r := &Relay{remoteRange: remoteRange{a: expected{pos: off, end: end}}}
+	r := &Relay{remoteRange: remoteRange{want: expected{pos: off, end: end}}}
 	r.recv = func(m any) error {
 		w.arm()
 		defer w.disarm()
@@ -139,7 +139,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 			return cause
 		}
 		if err == nil {
-			f.relayedBytes(src, peer, req.Digest, r.a.pos, m.(*piece).size(), lease)
+			f.relayedBytes(src, peer, req.Digest, r.want.pos, m.(*piece).size(), lease)
 		}
 		return err
 	}

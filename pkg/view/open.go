@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// maxOpen is how many sites a warning names.
-const maxOpen = 5
+// maxWarnedSites is how many sites a warning names.
+const maxWarnedSites = 5
 
 // openRegistries warns of registries to which everybody can push.
 func (t Tree) openRegistries(s Style) string {
@@ -26,8 +26,8 @@ func (t Tree) openRegistries(s Style) string {
 
 // firstSites names the first sites of a list, and counts the others.
 func firstSites(sites []string) string {
-	names := strings.Join(sites[:min(len(sites), maxOpen)], ", ")
-	if more := len(sites) - maxOpen; more > 0 {
+	names := strings.Join(sites[:min(len(sites), maxWarnedSites)], ", ")
+	if more := len(sites) - maxWarnedSites; more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
 	return names

@@ -1,0 +1,8 @@
+package transfer
+
+import "time"
+
+// KeepaliveTimeout is how long earlier versions wait for the answer to a ping.
+//
+// Deprecated: it is too short for a slow link, and no connection uses it.
+const KeepaliveTimeout = 5 * time.Second
