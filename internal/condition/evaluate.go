@@ -11,9 +11,10 @@ import (
 	"github.com/expr-lang/expr/vm/runtime"
 )
 
-// The library's own machine has only true and false: to it, all entries of an empty list are good, and neither NaN nor
-// a missing field is bad. So conditions are evaluated here, with the library's operators and a third result: unknown.
-// As in SQL, true || unknown is true, and false && unknown is false. So a condition can test for missing data itself.
+// The library's evaluator knows only true and false: all entries of an empty list are good, and neither NaN nor
+// a missing field is bad. So this file evaluates conditions, with the library's operators and a third result:
+// unknown. As in SQL, true || unknown is true, and false && unknown is false. This lets a condition test for
+// missing data itself.
 
 // NoData means that a condition depends on data that the answer lacks.
 type NoData struct {
@@ -43,7 +44,8 @@ func (c *Condition) Expects(missed *NoData, answer, before any) bool {
 	})
 }
 
-// value is a value with the name of the part of the answer that it comes from. It names nothing that only the answer has.
+// value is a value, and the name of the part of the answer that it comes from. The name is taken from the
+// condition, so it reveals nothing about the answer.
 type value struct {
 	v    any
 	part string
@@ -258,7 +260,7 @@ func origin(operands ...value) string {
 	return operands[max(i, 0)].part
 }
 
-// some reports whether one of n tests has a wanted result. If none has, and one has an error, that is not known.
+// some reports whether one of n tests has the wanted result. If none has, it returns the first error of a test.
 func some(n int, want bool, test func(i int) (bool, error)) (found bool, unknown error) {
 	for i := range n {
 		got, err := test(i)

@@ -12,7 +12,7 @@ var format = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
 // Known reports whether a version has numbers. Builds from source may have none.
 func Known(version string) bool { return format.MatchString(version) }
 
-// Before reports whether a version is known, and older than a release.
+// Before reports whether a version is known and older than major.minor.patch.
 func Before(version string, major, minor, patch int) bool {
 	m := format.FindStringSubmatch(version)
 	if m == nil {

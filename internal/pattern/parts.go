@@ -14,7 +14,7 @@ const inComponents, inNames = "abcdefghijklmnopqrstuvwxyz0123456789._-", inCompo
 type part struct {
 	chars string // the element stands for one of these
 	many  bool   // or for any number of them
-	skip  int    // this element and the next ones can be left out together: so many
+	skip  int    // how many elements, from this one on, can be left out together
 }
 
 // single matches what stands for one character at the start of a pattern.

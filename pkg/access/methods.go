@@ -136,7 +136,8 @@ func revokeVerb(request any) Verb {
 	return Operate
 }
 
-// newSiteVerb: each member of headquarters can issue certificates, those of administrators, too.
+// newSiteVerb returns the verb that is needed to add a site. At headquarters that is Administer, since each of
+// its members can issue certificates, also for administrators.
 func newSiteVerb(request any) Verb {
 	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == "" {
 		return Administer

@@ -7,8 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Check returns the error with which New would refuse a configuration, and its faults, with which New does not. It
-// reads the files that the configuration names, but writes nothing and makes no connections.
+// Check returns an error if New would refuse a configuration, or if the configuration has faults, which New
+// accepts. It reads the files that the configuration names, but writes nothing and makes no connections.
 func Check(cfg *config.Config) error { return errors.Join(local.Check(cfg), local.RefuseFaults(cfg)) }
 
 // CheckData returns an error if the data directory of a new site has the data of another one, with which its group would

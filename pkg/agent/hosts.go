@@ -43,7 +43,7 @@ func onlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	})
 }
 
-// forMachines reports whether a path is one of probes, Prometheus and registries. They may know the agent by any name.
+// forMachines reports whether a path serves probes, Prometheus or registries. They may use any name for the agent.
 func forMachines(path string) bool {
 	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)
 }

@@ -103,7 +103,7 @@ func (v *validator) number(path string, read int) {
 var (
 	// pairInKey matches a key such as tier:province, which YAML does not divide.
 	pairInKey = regexp.MustCompile(`^(.+?)\s*[:=：]\s*(.+)$`)
-	// pairInValue matches a value that goes on with another label.
+	// pairInValue matches a value that continues with another label.
 	pairInValue = regexp.MustCompile(`[，、].+[:=：]`)
 )
 

@@ -35,7 +35,7 @@ func (v Version) Check() error {
 	return nil
 }
 
-// AgentRights returns those rights of the function AgentRights that a robot account can have in this version.
+// AgentRights returns the rights that an agent needs and that a robot account can have in this version.
 func (v Version) AgentRights(webhooks bool) []Right {
 	return slices.DeleteFunc(AgentRights(webhooks), func(r Right) bool {
 		return v.harmedBy(r) ||

@@ -17,8 +17,8 @@ const (
 	leastRate = 8 << 10
 	// longestTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
 	longestTrip = 15 * time.Second
-	// growth is by how many times its size a quick answer may raise the budget. A router may let a burst pass
-	// at full speed, so one answer proves little.
+	// growth bounds how much a quick answer raises the budget, as a multiple of the answer's size. A router may
+	// let a burst pass at full speed, so one answer proves little.
 	growth = 3
 	// probeEvery is the number of horizons after which the round trip is measured again.
 	probeEvery = 20
@@ -116,8 +116,8 @@ func (p *pacer) take(ctx context.Context, fl *flight, want int64) (*turn, error)
 	}
 }
 
-// grant begins the turns that fit into the budget. Small and large blobs share it equally. Among each kind
-// the blob goes first that lacks the least, so blobs are finished, and can be passed on, one after another.
+// grant begins the turns that fit into the budget. Small and large blobs share it equally. In each kind,
+// the blob that lacks the least goes first. So blobs finish one after another, and can be passed on.
 func (p *pacer) grant() {
 	for len(p.waiting) > 0 && !p.probing {
 		t := slices.MinFunc(p.waiting, func(a, b *turn) int {

@@ -25,7 +25,7 @@ type addressBook struct {
 	mu sync.Mutex
 	// found is where servers answered last. Those that are missing are dialled as in raft's configuration.
 	found map[raft.ServerID]string
-	// told has what each other member has said: addresses by site.
+	// told has the addresses that other members have reported, by member and then by site.
 	told map[string]map[string]string
 }
 
@@ -69,7 +69,7 @@ func (b *addressBook) hear(member string, addrs map[string]string) {
 	}
 }
 
-// heardOf returns the addresses that members have named for a site, its own word first.
+// heardOf returns the addresses that members have named for a site. The one that the site named itself is first.
 func (b *addressBook) heardOf(site string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

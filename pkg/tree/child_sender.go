@@ -58,7 +58,7 @@ type childSender struct {
 	grants      *catalogv1.Access // with which the demand was cut
 	trust       *treev1.Trust     // as last sent
 	sent        map[string]bool
-	share       int // the next message has this fraction of the bounds
+	share       int // the next message may have 1/share of the most bytes
 }
 
 func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello) *childSender {
@@ -334,7 +334,7 @@ func (s *childSender) resync(v catalog.View) error {
 }
 
 // messageBudget returns a function that reports for one record after another whether it fits into the same
-// message, which has a fraction of the most bytes.
+// message, which may have 1/share of maxSendRecordBytes.
 func messageBudget(share int) func(*catalogv1.Record) bool {
 	n, size := 0, 0
 	return func(rec *catalogv1.Record) bool {

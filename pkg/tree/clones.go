@@ -13,9 +13,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A copy of a machine has the name, the certificate and the data of the original. Only one thing tells it from a
-// restart or a move: both run at the same time. A root reports a clone when it has seen that, and for Timeouts.Grace
-// afterwards, since either agent may have to connect again.
+// A copy of a machine has the name, the certificate and the data of the original. Only one thing distinguishes it
+// from a restart or a move: both run at the same time. A root reports a clone when it has seen that, and for
+// Timeouts.Grace afterwards, since either agent may have to connect again.
 
 const (
 	// clonedPrefix begins the reason of every site that is reported as cloned.
@@ -63,7 +63,8 @@ func describeClones(group string, x, y claimant) string {
 type clone struct {
 	reason string
 	until  time.Time // it is reported until then
-	// run is the agent that asked as a member while another one answered, and asked when it did that first.
+	// run identifies the agent that connected as a member while another one answered at that member's address.
+	// asked is when it first did so.
 	run   string
 	asked time.Time
 }
@@ -152,7 +153,7 @@ func (n *Node) namesake(ctx context.Context, caller *treev1.RaftHello) (addr str
 	return "", false
 }
 
-// rival is a stream of a child group that a newer one has replaced. Mostly its agent has ended, or has given the stream
+// rival is a stream of a child group that a newer one has replaced. Usually its agent has ended, or has given the stream
 // up. It stays open and gets records until that is certain, but its reports do not count.
 //
 // An agent has one stream at a time. So if both streams confirm a heartbeat that was sent after both had begun, there
@@ -193,7 +194,7 @@ func (l *leadership) replaceChild(old, c *child) {
 	}
 }
 
-// errNotReplaced ends the stream of a rival that should speak for its group again: the newest stream does.
+// errNotReplaced makes the agent of a rival attach again, since only the newest stream reports for a group.
 var errNotReplaced = fmt.Errorf("%w: this agent should report for its group", errAgain)
 
 // noteAck records what a stream of a child group has confirmed, and compares the streams of that group.

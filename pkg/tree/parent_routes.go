@@ -18,7 +18,7 @@ import (
 type parentRoutes struct {
 	a     *attachClient
 	group string // the parent group
-	// gate is the member at the other end of the stream's connection, and the address of that.
+	// gate is the member at the other end of the stream's connection, with the address that was dialled.
 	gate Peer
 	// configured are the addresses in the configuration, of the parents or of the fallback parents.
 	configured []string

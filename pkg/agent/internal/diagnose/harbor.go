@@ -18,16 +18,19 @@ import (
 )
 
 const (
-	webhooksOfProjects = "webhooks of projects"       // the name of a check
-	rightsInHarbor     = "registry: rights in Harbor" // and of another one
-	asAdministrator    = "as an administrator of Harbor, run: "
+	// These are names of checks.
+	webhooksOfProjects = "webhooks of projects"
+	rightsInHarbor     = "registry: rights in Harbor"
+
+	asAdministrator = "as an administrator of Harbor, run: "
 	// HookWait is how long Harbor may take to report a push: it looks for new ones every five seconds.
 	HookWait = 8 * time.Second
 	// hookRecent is how long a webhook that arrived proves that others will.
 	hookRecent = time.Hour
 )
 
-// CheckHarbor checks the rights and the expiry of the robot account, and at headquarters whether each project reports pushes.
+// CheckHarbor checks the rights and the expiry of the robot account. At headquarters it also checks whether
+// each project reports pushes.
 func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()

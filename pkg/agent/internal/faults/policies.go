@@ -111,7 +111,7 @@ func stopsPromotions(p, other *catalogv1.Policy) bool {
 	return p.GetApproval() != "" && other.GetApproval() == "" || p.GetRolledBack() != "" && other.GetRolledBack() == ""
 }
 
-// Are reports whether these are the faults of a list.
+// Are reports whether ps was made from an equal list of policies. ps may be nil.
 func (ps *Policies) Are(list []*catalogv1.Policy) bool {
 	return ps != nil && slices.EqualFunc(ps.list, list, func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) })
 }
@@ -140,8 +140,8 @@ func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out
 	return out
 }
 
-// StopsPush returns the fault because of which a push to a repository must wait, or "". That is so if the push would
-// reach all groups at once, though a faulty policy was probably meant to stage it.
+// StopsPush returns the fault that makes a push to a repository wait, or "". A push waits if it would
+// reach all groups at once, although a faulty policy was probably meant to stage it.
 func (ps *Policies) StopsPush(repository string) string { return ps.stops(repository, stopsPushes) }
 
 // StopsPromotion is StopsPush for a promotion that a faulty policy was probably meant to restrict.

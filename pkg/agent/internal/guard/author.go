@@ -19,7 +19,8 @@ type Author struct {
 	Certified time.Time
 }
 
-// AuthorOf returns an author of whom only the name and a time were stored. A person who logged in may be in any team.
+// AuthorOf returns the author for a stored name and time. The teams were not stored, so a person who logged in
+// counts as a member of every team.
 func AuthorOf(t *catalogv1.Access, name string, acted time.Time) Author {
 	a := Author{Person: access.Person{Name: name}, Certified: acted}
 	if strings.HasPrefix(name, access.OIDC) {

@@ -30,7 +30,7 @@ func OwnManifest(label, value string) registry.Manifest {
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 
-// PutOwnManifest puts a manifest of OwnManifest, and its blobs if they are missing.
+// PutOwnManifest pushes a manifest that OwnManifest returned, and its blobs if they are missing.
 func (h *History) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
 	for _, blob := range []string{ownConfig, EmptyLayer} {
 		if err := h.PutBlob(ctx, repo, blob); err != nil {

@@ -73,8 +73,8 @@ func (k *Keeper) reconcileShadow(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// deletedUnseen reports whether a registry of headquarters has reported the deletion of an image of which this site
-// has not stored that it was there, or has forgotten it.
+// deletedUnseen reports whether a registry of headquarters has reported the deletion of an image, although the
+// store does not say that the registry ever showed it.
 func (k *Keeper) deletedUnseen(f *facts) bool {
 	return k.Config.Headquarters() && f.ours == "" && f.rec != nil && !f.rec.GetDeleted() &&
 		f.merge.BaseRevision < f.rec.GetRevision() && k.History.DeletionReported(f.rec, f.merge.Own) &&

@@ -89,7 +89,7 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 	}
 }
 
-// The steps of a comparison that no earlier one can replace: after a start, an outage or a loss of the registry.
+// The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
 const (
 	sweeping int32 = iota // the sweep has not ended
 	queued                // workers check the tags that it has queued

@@ -11,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// knownFaults remembers the faults of what is costly to examine.
+// knownFaults caches faults, since finding them is costly.
 type knownFaults struct {
 	mu       sync.Mutex
 	config   []string // of the file that was read last
@@ -32,7 +32,7 @@ func configFaults(cfg *config.Config) []string {
 	return out
 }
 
-// RefuseFaults returns an error if a configuration has faults. An agent starts with them all the same.
+// RefuseFaults returns an error if a configuration has faults. An agent still starts with them.
 func RefuseFaults(cfg *config.Config) error {
 	if found := configFaults(cfg); len(found) > 0 {
 		return errors.New(faults.Join(found))

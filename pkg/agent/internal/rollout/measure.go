@@ -94,8 +94,8 @@ func given(list ...*condition.Condition) (out []*condition.Condition) {
 	return out
 }
 
-// judge decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither. An answer
-// that lacks data for a condition is neither, unless the conditions test for that.
+// judge decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither.
+// An answer that lacks data for a condition is neither, unless the conditions test for that.
 func judge(success, failure *condition.Condition, now, before any) (verdict, why string, err error) {
 	if failure != nil {
 		bad, err := failure.Holds(now, before)

@@ -38,8 +38,10 @@ const (
 	maxAnswer = 4 << 10
 	// noticeBackoffMax bounds the wait between two attempts.
 	noticeBackoffMax = time.Minute
-	// maxRefusals is how often a chat may refuse a message before the next ones are tried, at most maxPassed at a time.
-	maxRefusals, maxPassed = 3, 4
+	// maxRefusals is how often a chat may refuse a message before later ones are tried.
+	maxRefusals = 3
+	// maxPassed is how many later messages one attempt tries then.
+	maxPassed = 4
 	// lateAfter is how long a message may wait before it says how old it is.
 	lateAfter = time.Minute
 )
@@ -73,7 +75,7 @@ type notifier struct {
 	Count  *prometheus.CounterVec
 	// store keeps the messages that wait for a chat; nil: they are not kept. See waiting.go.
 	store func([]waiting) error
-	// requests has the ends of the last requests to a chat with a rate limit. Only Run uses it.
+	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
 	requests []time.Time
 
 	mu    sync.Mutex
@@ -136,7 +138,7 @@ func (n *notifier) Add(e cloudEvent, message string) {
 	}
 }
 
-// first returns the events to send next, at most so many.
+// first returns the events to send next. most limits their number.
 func (n *notifier) first(most int) []notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
