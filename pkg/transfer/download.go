@@ -190,7 +190,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 	w.follow(stream.Context())
 	m := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer m.free()
-	for {
+	for begin := r.pos; ; {
 		switch err := stream.RecvMsg(m); {
 		case errors.Is(err, io.EOF) && r.pos == r.end:
 			return nil
@@ -207,6 +207,9 @@ func (d *download) ask(ctx context.Context, r *request) error {
 			continue
 		}
 		w.disarm()
+		if r.turn != nil && r.pos == begin {
+			r.turn.lookedUp(lookupOf(stream))
+		}
 		if err := d.take(ctx, r, m); err != nil {
 			return err
 		}

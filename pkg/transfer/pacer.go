@@ -34,11 +34,13 @@ const (
 // streams follow from that. On a fast link the budget soon exceeds what the streams ask for.
 //
 // The horizon includes the round trip of a request, so that a distant or busy source, or a queue that others
-// fill, does not look like a slow link. From time to time one block is requested alone to measure it.
+// fill, does not look like a slow link. From time to time one block is requested alone to measure it. A busy
+// registry takes another time for each request, so a source also says how long it has waited for its registry.
 type pacer struct {
 	mu      sync.Mutex
 	budget  int64
 	trip    time.Duration // from a request to its first answer
+	lookup  time.Duration // the recent mean of the times that sources have waited for their registries
 	probed  time.Time     // when the last probe began
 	probing bool          // no other turn begins until the probe has its answer
 	used    time.Time     // when a turn last ended or brought bytes
@@ -66,7 +68,7 @@ type turn struct {
 	overdue  *time.Timer
 }
 
-func (p *pacer) horizon() time.Duration { return 2*p.trip + queueTarget }
+func (p *pacer) horizon() time.Duration { return 2*max(p.trip, p.lookup) + queueTarget }
 
 func (p *pacer) setBudget(n int64) { p.budget = max(n, int64(leastRate*p.horizon().Seconds())) }
 
@@ -84,7 +86,7 @@ func (p *pacer) half() int64 { return 1 << (bits.Len64(uint64(p.budget)) - 2) }
 // refresh forgets what is known about a link that has been idle.
 func (p *pacer) refresh() {
 	if p.open.small+p.open.large == 0 && time.Since(p.used) > forgetAfter {
-		p.trip, p.probed, p.used = 0, time.Time{}, time.Now()
+		p.trip, p.lookup, p.probed, p.used = 0, 0, time.Time{}, time.Now()
 		p.setBudget(0)
 	}
 }
@@ -141,6 +143,13 @@ func (p *pacer) grant() {
 
 func (p *pacer) dequeue(t *turn) {
 	p.waiting = slices.DeleteFunc(p.waiting, func(other *turn) bool { return other == t })
+}
+
+// lookedUp records how long the source has waited for its registry before its first answer.
+func (t *turn) lookedUp(took time.Duration) {
+	t.p.mu.Lock()
+	defer t.p.mu.Unlock()
+	t.p.lookup += (min(max(took, 0), longestTrip) - t.p.lookup) / 4
 }
 
 // got records a message of n bytes.

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -19,10 +20,15 @@ import (
 // serve sends the requested range.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
 	stop := s.reportWaiting(ctx, req, out)
+	began := time.Now()
 	o, err := s.origin(ctx, req, end)
 	stop()
 	if err != nil {
 		return err
+	}
+	if took := time.Since(began); o.name == "registry" && took > shortLookup {
+		// This fails only if the receiver was told to wait, and then it does not measure the request.
+		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
 	}
 	defer o.close()
 	for pos := req.GetOffset(); pos < end; {
@@ -42,6 +48,20 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		pos += int64(n)
 	}
 	return nil
+}
+
+// The header lookupKey says how long a source has waited for its registry, if that was longer than shortLookup.
+const (
+	lookupKey   = "fanout-lookup"
+	shortLookup = 100 * time.Millisecond
+)
+
+// lookupOf returns the time in the header of a stream that has brought a message; 0 if there is none.
+func lookupOf(stream grpc.ClientStream) (took time.Duration) {
+	if header, _ := stream.Header(); len(header[lookupKey]) > 0 {
+		took, _ = time.ParseDuration(header[lookupKey][0])
+	}
+	return took
 }
 
 // A receiver learns soon that its request does not use the link, and then often enough to keep waiting.

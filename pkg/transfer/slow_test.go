@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -92,6 +95,46 @@ func TestSlowLink_QueueOfOthers(t *testing.T) {
 					time.AfterFunc(from, func() { l.change(func() { l.delay = delay }) })
 					synctest.Wait()
 					s.check(s.fetchAll(s.gd), l.rate, 1.3) // each step of the budget takes a round trip
+				})
+			})
+		}
+	}
+}
+
+// busyRegistry takes the next of some times before each read.
+type busyRegistry struct {
+	*localRegistry
+	times []time.Duration
+	reads atomic.Int64
+}
+
+func (b *busyRegistry) OpenBlob(ctx context.Context, repo, digest string, off, n int64) (io.ReadCloser, error) {
+	if err := wait.For(ctx, b.times[int(b.reads.Add(1)-1)%len(b.times)]); err != nil {
+		return nil, err
+	}
+	return b.localRegistry.OpenBlob(ctx, repo, digest, off, n)
+}
+
+// A registry that answers most requests late, and some at once, is no slow link. It does not hide one either.
+func TestSlowLink_BusyRegistry(t *testing.T) {
+	const s = time.Second
+	for _, times := range [][]time.Duration{{0, 3 * s, 3 * s, 3 * s, 3 * s, 3 * s}, {s, 4 * s, s / 10, 5 * s, 2 * s}} {
+		for rate, size := range map[int64]int{kbit(100_000): 40 << 20, kbit(128): 2 << 20} {
+			t.Run(fmt.Sprint(times, rate), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					f, b, l := newFabric(t), newBlob(1, size), &link{rate: rate, delay: 20 * time.Millisecond}
+					f.links["hq-a"] = l
+					busy := &busyRegistry{localRegistry: new(localRegistry), times: times}
+					busy.put(b)
+					newSite(f, "hq", "hq-a", nil, func(_ *transfer.FetcherConfig, c *transfer.ServerConfig) { c.Local = busy })
+					tree := &slowTree{fabric: f, blobs: []blob{b}}
+					took := tree.fetchAll(newSite(f, "hq/gd", "gd-a", upstream("hq-a")))
+					l.change(func() {
+						t.Logf("%s, %d requests, a queue of %s", took, busy.reads.Load(), l.longest)
+						if took > time.Duration(int64(size)/rate)*s+time.Minute || l.longest >= linkQueue {
+							t.Error("want at most a minute more than the link needs, and a queue that is never full")
+						}
+					})
 				})
 			})
 		}
