@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"strconv"
 	"strings"
 
@@ -15,7 +14,7 @@ type decimal struct{ pflag.Value }
 func (d decimal) Set(text string) error {
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
-		return errors.New("write a whole number, such as 2")
+		return err // flagError explains it
 	}
 	return d.Value.Set(strconv.FormatInt(n, 10))
 }
