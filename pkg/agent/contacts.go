@@ -101,7 +101,7 @@ func (r *contactReporter) update(view tree.HealthView, now time.Time) {
 	r.groups.keep(exist)
 	clones := map[string]bool{}
 	for _, h := range view.Sites {
-		if reason := h.GetReason(); tree.Cloned(h) && !clones[reason] {
+		if reason := h.GetReason(); h.GetCloned() && !clones[reason] {
 			if clones[reason] = true; !r.clones[reason] {
 				r.events.Warning("SiteCloned", "", reason)
 			}

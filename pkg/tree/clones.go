@@ -18,18 +18,12 @@ import (
 // Timeouts.Grace afterwards, since either agent may have to connect again.
 
 const (
-	// clonedPrefix begins the reason of every site that is reported as cloned.
-	clonedPrefix = "two agents claim to "
 	// maxRivals is how many replaced streams of one child group stay open.
 	maxRivals = 3
 	// roundsOfTwoRoots is how many heartbeats two different sites must both confirm as the root of one group. A root
 	// that was deposed finds that out sooner.
 	roundsOfTwoRoots = 5
 )
-
-// Cloned reports whether two agents claim to be a site, or to lead its group. The site's reason then names their
-// addresses, and nothing counts as delivered there.
-func Cloned(h *treev1.SiteHealth) bool { return strings.HasPrefix(h.GetReason(), clonedPrefix) }
 
 // claimant is one of the agents that have the same name.
 type claimant struct {
@@ -56,7 +50,7 @@ func describeClones(group string, x, y claimant) string {
 	if x.site != y.site {
 		what = "lead group " + group
 	}
-	return message.Shorten(clonedPrefix + what + ", " + strings.Join(places, " and "))
+	return message.Shorten("two agents claim to " + what + ", " + strings.Join(places, " and "))
 }
 
 // clone is what a root has seen of two agents with one name.
@@ -244,7 +238,7 @@ func (l *leadership) inheritClone(hello *treev1.Hello) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	until := l.began.Add(l.n.cfg.Timeouts.Grace)
-	if reason := hello.GetCloned(); strings.HasPrefix(reason, clonedPrefix) && time.Now().Before(until) &&
+	if reason := hello.GetCloned(); reason != "" && time.Now().Before(until) &&
 		l.clones[hello.GetGroup()].reason == "" {
 		l.noteClone(hello.GetGroup(), message.Shorten(reason), until)
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/tree"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -48,7 +47,7 @@ func untilCloned(t *testing.T, hq []*site, site, x, y string) {
 	t.Helper()
 	until(t, site+" is reported as cloned", func() bool {
 		h := siteOf(root(t, hq).node.Health(), site)
-		return tree.Cloned(h) && has(h.GetReason(), x) && has(h.GetReason(), y) && h.GetState() == "degraded" &&
+		return h.GetCloned() && has(h.GetReason(), x) && has(h.GetReason(), y) && h.GetState() == "degraded" &&
 			h.GetRevision() == 0
 	})
 }

@@ -57,7 +57,7 @@ func (d *Doctor) checkMembership() Check {
 func (d *Doctor) checkClones() (checks []Check) {
 	reasons := map[string]bool{d.Node.Roster().Cloned: true}
 	for _, h := range d.Node.Health().Sites {
-		if tree.Cloned(h) {
+		if h.GetCloned() {
 			reasons[h.GetReason()] = true
 		}
 	}

@@ -20,7 +20,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
-	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -57,7 +56,7 @@ func (d *Doctor) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		return d.Overview.Refused(site)
 	}
 	d.compareShown(resp, raw)
-	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); tree.Cloned(h) && last.GetState() != "witness" &&
+	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h.GetCloned() && last.GetState() != "witness" &&
 		last.GetState() != "unsubscribed" { // whichever agent has answered
 		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
 	}

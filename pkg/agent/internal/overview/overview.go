@@ -15,7 +15,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // Overview reports what this agent knows of its group and of the groups below.
@@ -96,7 +95,7 @@ func IsSilent(h *treev1.SiteHealth) bool {
 // HasReported reports whether it is known which records a site has. It is not known for a site that has just started,
 // was cloned, or was away when this root was elected: to count from revision 0 would mean that it lacks everything.
 func HasReported(h *treev1.SiteHealth) bool {
-	return !h.GetStarting() && !tree.Cloned(h) && (h.GetLastContact().IsValid() || h.GetRevision() > 0)
+	return !h.GetStarting() && !h.GetCloned() && (h.GetLastContact().IsValid() || h.GetRevision() > 0)
 }
 
 // OpenRefs returns how many refs a site does not show yet, without those that are left as they are on purpose.

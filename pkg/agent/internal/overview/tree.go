@@ -15,7 +15,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // severity orders states from good to bad.
@@ -129,7 +128,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()
 	}
-	if tree.Cloned(h) {
+	if h.GetCloned() {
 		m.Trouble = Cloned(h.GetReason())
 	} else if h.GetState() == "unreachable" {
 		if m.Trouble = o.Away(h); refusedBy(m) {

@@ -157,7 +157,7 @@ func (o *Overview) siteState(
 	switch {
 	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.KeptAt(h.GetGroup(), ref):
 		s.State, s.Want = "unsubscribed", ""
-	case tree.Cloned(h):
+	case h.GetCloned():
 		s.State, s.Reason, s.Trouble = "unknown", h.GetReason(), Cloned(h.GetReason())
 	case pending.GetReferrers():
 		s.State, s.Digest, s.Reason = "delivered", want, DescribePush(pending)

@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -291,7 +290,7 @@ func (o *observer) site(
 	unreachable := h.GetState() == "unreachable"
 	received := h.GetRevision() >= rec.GetRevision() && Covered(o.own, group, h, ref.Repository)
 	switch {
-	case tree.Cloned(h):
+	case h.GetCloned():
 		return catalog.ObservedPending, h.GetReason()
 	case h.GetState() == "" || h.GetState() == "unknown":
 		return catalog.ObservedPending, "no report since the root of headquarters was elected"

@@ -2074,8 +2074,11 @@ type SiteHealth struct {
 	AcceptedMissing uint64 `protobuf:"varint,111,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
 	// accepted_changed is how many of pending_accepted are tags that show another image, or should be deleted.
 	AcceptedChanged uint64 `protobuf:"varint,112,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// cloned is set by a root if two agents claim to be the site, or to lead its group. reason names their
+	// addresses, and nothing counts as delivered there.
+	Cloned        bool `protobuf:"varint,113,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -2414,6 +2417,13 @@ func (x *SiteHealth) GetAcceptedChanged() uint64 {
 		return x.AcceptedChanged
 	}
 	return 0
+}
+
+func (x *SiteHealth) GetCloned() bool {
+	if x != nil {
+		return x.Cloned
+	}
+	return false
 }
 
 // Shadow describes a site in shadow mode.
@@ -4412,7 +4422,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xeb\x0e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x0f\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4462,7 +4472,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"stateSince\x12\x1b\n" +
 	"\tindex_sum\x18n \x01(\x06R\bindexSum\x12)\n" +
 	"\x10accepted_missing\x18o \x01(\x04R\x0facceptedMissing\x12)\n" +
-	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\"'\n" +
+	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\x12\x16\n" +
+	"\x06cloned\x18q \x01(\bR\x06cloned\"'\n" +
 	"\x06Shadow\x12\x1d\n" +
 	"\n" +
 	"taken_over\x18\x01 \x03(\tR\ttakenOver\"4\n" +
