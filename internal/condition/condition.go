@@ -36,6 +36,7 @@ const (
 // Condition is a parsed condition.
 type Condition struct {
 	tree  ast.Node
+	about Answer
 	paths []path // that it names, of the answer and of the one before the release
 }
 
@@ -45,7 +46,7 @@ func Parse(text string, about Answer) (*Condition, error) {
 	if err != nil {
 		return nil, explain(err)
 	}
-	c := &Condition{tree: tree.Node}
+	c := &Condition{tree: tree.Node, about: about}
 	if err := c.inspect(tree.Node, about, false); err != nil {
 		return nil, err
 	}

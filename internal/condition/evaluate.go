@@ -31,12 +31,16 @@ var errValues = errors.New("the condition can't compare or compute these values"
 // Holds evaluates the condition. The answers must have the form for which it was parsed. The error is a *NoData if the
 // result depends on an empty list, NaN, null or a missing field.
 func (c *Condition) Holds(answer, before any) (bool, error) {
-	return (&evaluation{answers: map[string]any{result: answer, baseline: before}}).truth(c.tree)
+	return c.evaluation(answer, before).truth(c.tree)
+}
+
+func (c *Condition) evaluation(answer, before any) *evaluation {
+	return &evaluation{about: c.about, answers: map[string]any{result: answer, baseline: before}}
 }
 
 // Expects reports whether the condition tests for the data that another condition missed in the same answers.
 func (c *Condition) Expects(missed *NoData, answer, before any) bool {
-	e := &evaluation{answers: map[string]any{result: answer, baseline: before}}
+	e := c.evaluation(answer, before)
 	_, _ = e.truth(c.tree) // only its tests matter
 	within := func(a, b string) bool { return a == b || strings.HasPrefix(a, b+".") || strings.HasPrefix(a, b+"[") }
 	return slices.ContainsFunc(e.expected, func(part string) bool {
@@ -64,6 +68,7 @@ func (x value) missing() error {
 
 // evaluation is one evaluation of a condition.
 type evaluation struct {
+	about    Answer
 	answers  map[string]any
 	entry    value    // # in a loop
 	expected []string // the parts that the condition tested for, and found missing
@@ -248,7 +253,7 @@ func (e *evaluation) binary(n *ast.BinaryNode) (value, error) {
 		e.expect(a, isList && len(have) == 0)
 	}
 	holds := comparisons[n.Operator](a.v, b.v)
-	if _, isList := entries(b.v); n.Operator == "in" && isList && list == nil && !holds {
+	if _, isList := entries(b.v); n.Operator == "in" && isList && list == nil && !holds && !e.saysNone(b) {
 		return value{v: false}, complete(b)
 	}
 	return value{v: holds}, nil

@@ -57,13 +57,15 @@ func TestHolds_NoData(t *testing.T) {
 		answer: document(t, `{"ok":true,"null":null,"none":[],"rate":"NaN","nulls":[1,null],"pods":[{"app":"db","ready":true}]}`),
 		unknown: []string{"result.failed", "result.null", "!result.failed", `result.state == "bad"`, `result.null != "bad"`,
 			`result.state in ["bad"]`, `result.state not in ["bad"]`, `result.state contains "bad"`, `"bad" in result.null`,
-			`"bad" in result.none`, "result.a?.b == 1", "result.errors == baseline.errors", "result.ok != baseline.ok",
+			"any(result.none, .bad)", "result.a?.b == 1", "result.errors == baseline.errors", "result.ok != baseline.ok",
 			"all(result.none, .ok)", "any(result.pods, .crashed == true)", "max(result.nulls) < 2", "!isNaN(result.x)",
 			`all(filter(result.pods, .app == "web"), .ready)`, "asFloat(result.rate) > 1", "sum(result.pods, .errors) < 1",
 			"result.ok && result.errors != 1", "result.data.error == nil"},
 		holds: []string{"result.error == nil", "nil == result.null", "result.a?.b.c == nil", "(result.errors ?? 0) == 0",
 			`result.state in ["ok", nil]`, "result.ok || result.failed", "len(result.none) == 0", `"error" not in result`,
-			"len(filter(result.pods, !.ready)) == 0", "none(result.pods, .crashed ?? false)"},
+			"len(filter(result.pods, !.ready)) == 0", "none(result.pods, .crashed ?? false)",
+			"none(result.none, .bad)", "count(result.none, .bad) == 0", "len(filter(result.none, .bad)) == 0",
+			`"bad" not in result.none`},
 		fails: []string{"result.error != nil", "result.state != nil && result.state == 1", "count(result.pods, !.ready) > 0"},
 	}} {
 		for want, texts := range map[string][]string{"unknown": c.unknown, "true": c.holds, "false": c.fails} {

@@ -130,7 +130,8 @@ func (e *evaluation) loop(name string, args []ast.Node) (value, error) {
 		return x, err
 	}
 	list, err := filled(x)
-	if err != nil {
+	searches := name == "none" || name == "count" || name == "filter"
+	if err != nil && (!searches || !e.saysNone(x)) {
 		return x, err
 	}
 	var body ast.Node = &ast.PointerNode{}
@@ -166,6 +167,13 @@ func (e *evaluation) loop(name string, args []ast.Node) (value, error) {
 	}
 	v := map[string]any{"filter": kept, "count": len(kept), "one": len(kept) == 1}[name]
 	return value{v, "filter(" + x.part + ")"}, nil
+}
+
+// saysNone reports whether a value is an empty list in a document. That is how a service says that it has no alerts or
+// errors, so a search in it finds nothing. An empty answer of Prometheus only says that nothing was measured.
+func (e *evaluation) saysNone(x value) bool {
+	list, isList := entries(x.v)
+	return e.about == Document && isList && len(list) == 0
 }
 
 // entries returns the entries of a list.
