@@ -20,10 +20,13 @@ func TestNewestPushIsGone(t *testing.T) {
 		blobsStay          bool
 		notifiedLate       bool // after the agent has taken it for a backup
 		isDeletion, shared bool
+		tagOnly, alias     bool // the manifest stays; another tag shows it
 	}{
 		{name: "with a marker", isDeletion: true},
 		{name: "the blobs stay", mode: config.ModeShadow, blobsStay: true, isDeletion: true},
 		{name: "a late notification", mode: config.ModeShadow, notifiedLate: true, isDeletion: true},
+		{name: "the manifest stays", mode: config.ModeShadow, blobsStay: true, tagOnly: true, isDeletion: true},
+		{name: "a backup with the same manifest", mode: config.ModeShadow, blobsStay: true, shared: true, tagOnly: true, alias: true},
 		{name: "a backup", mode: config.ModeShadow},
 		{name: "a backup with the same blobs", mode: config.ModeShadow, blobsStay: true, shared: true},
 	} {
@@ -42,7 +45,7 @@ func TestNewestPushIsGone(t *testing.T) {
 					"layers": []any{},
 					"config": map[string]any{"mediaType": "application/vnd.oci.image.config.v1+json",
 						"digest": registry.DigestOf([]byte(content)), "size": len(content)},
-					"annotations": map[string]string{"tag": tag},
+					"annotations": map[string]string{"first": fmt.Sprint(tag == "1" || tt.alias)},
 				})
 				m.publishes("app/oops:" + tag)
 				l.state("app/oops:"+tag, "")
@@ -57,7 +60,11 @@ func TestNewestPushIsGone(t *testing.T) {
 			if !tt.blobsStay {
 				g.refuses(under("/v2/app/oops/blobs/" + registry.DigestOf([]byte(secret))))
 			}
-			l.request("DELETE", "/v2/app/oops/manifests/"+digest, "", nil)
+			deleted := digest
+			if tt.tagOnly {
+				deleted = "leak"
+			}
+			l.request("DELETE", "/v2/app/oops/manifests/"+deleted, "", nil)
 			if !tt.isDeletion || tt.notifiedLate {
 				l.state("app/oops:leak", "accepted", "would deliver "+digest)
 			}

@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -13,7 +14,10 @@ import (
 )
 
 // In shadow mode a registry has no marker. If its newest push is gone, its tags look the same after a deletion
-// and after the restore of a backup. But only a deletion sends a notification, and leaves the blobs behind.
+// and after the restore of a backup. But only a deletion sends a notification, and leaves content behind.
+
+// maxOtherTags is the largest number of unpublished tags that are read to decide about one missing tag.
+const maxOtherTags = 1000
 
 // NoteDeleted notes the notification of a deletion.
 func (h *History) NoteDeleted(ev registry.Event) {
@@ -37,13 +41,16 @@ func (h *History) DeletionReported(rec *catalogv1.Record, shown bool) bool {
 	return false
 }
 
-// LeftBlobs reports whether the registry has lost all manifests of a record, and still has all of its blobs. A
-// backup from before the push would lack those that no other image of the repository has.
-func (h *History) LeftBlobs(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+// LeftContent reports whether the registry has lost the tag of a record, and still has content that came with it:
+// the manifest, or else all blobs. A backup from before the push would lack what no other image of the repository has.
+func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo, target := rec.GetRepository(), rec.GetTarget()
 	content, known := h.cachedContent(ctx, target)
 	if !known {
 		return false, nil
+	}
+	if _, err := h.Registry.Resolve(ctx, repo, target.GetDigest()); err == nil {
+		return h.onlyTag(ctx, rec)
 	}
 	for _, m := range content.Manifests {
 		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
@@ -71,6 +78,39 @@ func (h *History) LeftBlobs(ctx context.Context, rec *catalogv1.Record) (bool, e
 		}
 	}
 	return len(own) > 0, nil
+}
+
+// onlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
+func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	published := map[string]bool{}
+	for other := range h.Node.Catalog().Repository(repo) {
+		published[other.GetTag()] = true
+		shows := other.GetTag() != rec.GetTag() && other.GetTarget().GetDigest() == digest
+		if shows || slices.Contains(other.GetHistory(), digest) {
+			return false, nil
+		}
+	}
+	asked := 0
+	for tag, err := range h.Registry.Tags(ctx, repo) {
+		if errors.Is(err, registry.ErrNotFound) {
+			break // no tag is left
+		}
+		if err != nil {
+			return false, err
+		}
+		if published[tag] {
+			continue
+		}
+		if asked++; asked > maxOtherTags {
+			return false, nil
+		}
+		shown, err := h.Registry.Resolve(ctx, repo, tag)
+		if err != nil && !errors.Is(err, registry.ErrNotFound) || shown.GetDigest() == digest {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // cachedContent returns everything under a manifest, if the store has all manifests.

@@ -132,7 +132,7 @@ func (k *Keeper) changedByUser(ctx context.Context, f *facts) (bool, error) {
 	if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.ours != "" {
 		return newer, err
 	}
-	return k.History.LeftBlobs(ctx, f.rec)
+	return k.History.LeftContent(ctx, f.rec)
 }
 
 // showsNewer reports whether the registry still shows something that was published from it later than a record. Then
