@@ -73,6 +73,25 @@ func role(name, user string, groups ...string) *catalogv1.AccessBinding {
 	return &catalogv1.AccessBinding{Role: name, Users: []string{user}, Groups: groups}
 }
 
+// TestRevoke_GrantsOnly: nobody takes over a table without bindings by revoking a site.
+func TestRevoke_GrantsOnly(t *testing.T) {
+	t.Parallel()
+	f := newIssuing(t, time.Hour)
+	alice, guest := f.user("alice", f.hq), f.user("guest", f.hq)
+	waitFor(t, "the grants apply", func() error {
+		_, err := alice.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{
+			Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd"}, Repositories: []string{"app/**"}}}}})
+		return err
+	})
+	req := &adminv1.RevokeRequest{Group: "hq/gd", Site: "gd-a"}
+	if _, err := guest.Revoke(t.Context(), req); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("guest revokes a site: %v", err)
+	}
+	if _, err := alice.Revoke(t.Context(), req); err != nil {
+		t.Errorf("alice revokes a site: %v", err)
+	}
+}
+
 // TestTokens_EndWithTheRightsOfTheirCreator: also when the rights come back. An operator sees and deletes the tokens of
 // their own groups.
 func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {

@@ -81,7 +81,9 @@ func AccessOf(t *catalogv1.Access) Access {
 func (d Access) Text(s Style) string {
 	var out strings.Builder
 	list := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
-	if len(d.Bindings) == 0 {
+	if len(d.Bindings) == 0 && len(d.Grants) > 0 {
+		out.WriteString("No bindings: everybody with a user certificate may operate, publish and approve.\n")
+	} else if len(d.Bindings) == 0 {
 		out.WriteString("No bindings: everybody with a user certificate may do everything.\n")
 	} else if !slices.ContainsFunc(d.Bindings, func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }) {
 		out.WriteString("You have no role. An administrator of the fabric can give you one with: fanoutctl access apply\n")

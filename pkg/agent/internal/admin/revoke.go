@@ -13,6 +13,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -31,6 +33,12 @@ func (s *Server) revoke(
 	if id == (identity.ID{Group: s.Parts.Config.Group, Site: s.Parts.Config.Site}) && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
 			"member lead first, with 'fanoutctl member lead'", id.Site)
+	}
+	// A revocation changes the table, and one with only grants is administered by the person who last changed it.
+	if faults.GrantsOnly(s.Parts.Node.Catalog().Access()) != nil {
+		if err := guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Parts.Config.Group}); err != nil {
+			return nil, err
+		}
 	}
 	unchanged, err := s.Parts.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
