@@ -82,7 +82,7 @@ func TestRestart_BeforeReplay(t *testing.T) {
 		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &sent[adminv1.ImagesResponse]{ctx: t.Context()}),
 		"roles":          a.guard(guard.Fabric).Ready(),
 	} {
-		if status.Code(err) != codes.Unavailable {
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "--server unix:") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

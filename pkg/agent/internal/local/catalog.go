@@ -26,7 +26,8 @@ func (s *Site) CheckReplayed() error {
 		return nil
 	}
 	return status.Errorf(codes.Unavailable, "the agent of %s has just started, and a root of %s must confirm its "+
-		"log first: try again, or run 'fanoutctl doctor' on its machine", s.Config.Site, s.Config.Group)
+		"log first: try again, or run 'fanoutctl doctor --server unix:%s' on its machine",
+		s.Config.Site, s.Config.Group, s.Config.Fabric.Socket)
 }
 
 // HasCatalog is Replayed, but headquarters also needs its settings: they say what may be published. Once true, it
