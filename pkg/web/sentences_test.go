@@ -57,6 +57,7 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 	"rollout %s by %s", "except for images that were rolled back", "asked at %s; %s %s", "why %s",
 	"no %s %s is known here", "or use another of its sites: %s", "%s is not allowed to %s %s: this needs the role %s; 'fanoutctl access list' shows who has it",
 	"in group %s", "for repository %s", "for all repositories", "%s%s is at revision %s", "status %s %s",
+	"the answer has warnings or is partial: a store may be down%s",
 	"%s", "(if %s is the host of a registry, leave it out: %s:%s)", "the query returned no value%s", "the query returned no value for the baseline%s", "if that means 0, end it with: or vector(0)", "remote error", "the root changed", "the parent is behind this group", "the server's certificate is not trusted", "the server rejected the TLS handshake"}
 
 // TestSentences: the page has a Chinese text for each sentence that agents write.
