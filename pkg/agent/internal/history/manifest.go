@@ -30,8 +30,11 @@ func OwnManifest(label, value string) registry.Manifest {
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 
-// PutOwnManifest pushes a manifest that OwnManifest returned, and its blobs if they are missing.
+// PutOwnManifest pushes a manifest that OwnManifest returned, and its project and blobs if they are missing.
 func (h *History) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
+	if err := h.Registry.EnsureRepository(ctx, repo); err != nil {
+		return err
+	}
 	for _, blob := range []string{ownConfig, EmptyLayer} {
 		if err := h.PutBlob(ctx, repo, blob); err != nil {
 			return err

@@ -211,9 +211,6 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.WriteValue(h.MarkerKeyHere(), next); err != nil {
 		return err
 	}
-	if err := h.Registry.EnsureRepository(ctx, local.MarkerRepository); err != nil {
-		return err
-	}
 	marker := markerManifest(next.Intended)
 	if err := h.PutOwnManifest(ctx, local.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
 		return err
