@@ -437,9 +437,10 @@ func (f *actors) actsOnImages() []act {
 				}
 				return nil
 			})
-			f.push(f.gd)
 		}, call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
-			return drained(c.Verify(ctx, &adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
+			f.push(f.gd) // for each attempt, since a worker may repair the tag first
+			err := drained(c.Verify(ctx, &adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
+			return cmp.Or(err, named([]*joined{f.gd}, "Repaired", "alice"))
 		}},
 		{method: "Unpublish", event: "Unpublished", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.Unpublish(ctx, &adminv1.UnpublishRequest{Ref: f.image})

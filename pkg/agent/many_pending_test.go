@@ -88,14 +88,23 @@ func TestAccepted_NewRecord(t *testing.T) {
 	hq.reportsAt("app/web:1", "s0", "delivered")
 	ref := at("app/web:1")
 	raw, _ := hq.Record(ref)
-	hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
-	hq.reportsAt("app/web:1", "s0", "accepted")
 	behind := &treev1.SiteHealth{Site: "s0", Group: "hq", State: "synced", Revision: raw.GetRevision() - 1}
-	if s := hq.overview.SiteRef(hq.Node.Health(ref), behind, ref, raw); s.GetState() != "waiting" {
-		t.Errorf("before the site has the record: %v", s)
-	}
-	hq.Progress.Want(ref, raw.GetRevision()+1)
-	if p := hq.Progress.Get(ref); p.GetState() != "waiting" {
-		t.Errorf("before the site has decided on it: %v", p)
-	}
+	// A worker that looks at the ref again ends the difference, so each attempt reports it.
+	waitFor(t, "it waits before the site has the record", func() error {
+		hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
+		accepted := hq.stateAt("app/web:1", "s0")
+		s := hq.overview.SiteRef(hq.Node.Health(ref), behind, ref, raw)
+		if accepted.GetState() != "accepted" || s.GetState() != "waiting" {
+			return fmt.Errorf("with the record %v, before it %v", accepted, s)
+		}
+		return nil
+	})
+	waitFor(t, "it waits before the site has decided on the record", func() error {
+		hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
+		hq.Progress.Want(ref, raw.GetRevision()+1)
+		if p := hq.Progress.Get(ref); p.GetState() != "waiting" {
+			return fmt.Errorf("it is %v", p)
+		}
+		return nil
+	})
 }
