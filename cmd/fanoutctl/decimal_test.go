@@ -15,7 +15,7 @@ func TestReadDecimals(t *testing.T) {
 	if err := below.Flags().Set("port", "010"); err != nil || *port != 10 {
 		t.Errorf("010 is %d, %v", *port, err)
 	}
-	if err := below.Flags().Set("port", "0x10"); err == nil || !strings.Contains(err.Error(), "whole number") {
+	if err := below.Flags().Set("port", "0x10"); err == nil || !strings.Contains(flagError(below, err).Error(), "not a valid number") {
 		t.Errorf("0x10: %v", err)
 	}
 }

@@ -202,14 +202,8 @@ func TestShadow_Ends(t *testing.T) {
 	waitFor(t, "the second push is published", target("app/web:1", two))
 
 	c.put(t, "app/web", "1", note("one"))
-	direct, err := registry.New(registry.Config{URL: c.direct})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer direct.CloseIdle()
-	if err := direct.DeleteTag(t.Context(), "app/api", "1"); err != nil {
-		t.Fatal(err)
-	}
+	direct := &live{t: t, reg: strings.TrimPrefix(c.direct, "http://")}
+	direct.request("DELETE", "/v2/app/api/manifests/"+gone, "", nil) // a backup lacks the manifest, too
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
 		waitFor(t, ref+" is reported", func() error {
 			if p := m.Progress.Get(at(ref)); p.GetState() != "accepted" {

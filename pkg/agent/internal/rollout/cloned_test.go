@@ -20,7 +20,7 @@ func TestCloned_NotDelivered(t *testing.T) {
 	const reason = "two agents claim to be site sz-a, at 10.0.0.1:7400 and at 10.0.0.2:7400"
 	o := NewObserver("hq", time.Now(), snap, FabricView{
 		Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: audit.WholeCatalog()}},
-		Sites: []*treev1.SiteHealth{{Site: "sz-a", Group: "hq/sz", State: "degraded", Reason: reason,
+		Sites: []*treev1.SiteHealth{{Site: "sz-a", Group: "hq/sz", State: "degraded", Reason: reason, Cloned: true,
 			RegistryType: "oci", Revision: snap.Position().GetRevision()}},
 		Pending: func(string, catalog.Ref) *treev1.PendingRef { return nil },
 	}, &failureCounter{earlier: map[failureKey]uint32{}})
