@@ -21,6 +21,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
@@ -72,6 +73,8 @@ type Options struct {
 	}
 	// Tracer records what is published and delivered; it may be nil. The caller closes it after Run.
 	Tracer *tracing.Tracer
+	// Env replaces the network, the disks and the randomness of the machine in tests; nil: the real ones.
+	Env *env.Env
 }
 
 // Agent runs one site. Make it with New, then call Run once.

@@ -1,0 +1,95 @@
+// Package env describes the surroundings of an agent: its network, its disks and its randomness.
+//
+// The agent and its libraries reach the network only through an Env. Production uses Real. Tests pass one whose
+// network is in memory, so that whole agents run in the virtual time of testing/synctest.
+//
+// An Env has no clock, because synctest replaces the one of package time. It has no directory, because the
+// configuration names it. Keys and tokens use crypto/rand, never an Env.
+package env
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+)
+
+// Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
+// once the Env is in use. Only Proxy may be nil.
+type Env struct {
+	// Listen is like net.Listen, for the networks "tcp" and "unix".
+	Listen func(network, address string) (net.Listener, error)
+	// Dial is like net.Dialer.DialContext, for the same networks. It also resolves host names.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Proxy returns the proxy for a request, like http.Transport.Proxy. nil means that there is none.
+	Proxy func(*http.Request) (*url.URL, error)
+	// DiskSpace returns the free and the total bytes of the disk that holds dir. ok is false if they are unknown.
+	DiskSpace func(dir string) (free, total int64, ok bool)
+	// Rand is the source of jitter and shuffles. See Seeded.
+	Rand *rand.Rand
+	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
+	NoSync bool
+}
+
+// Real returns the surroundings of this process.
+func Real() *Env {
+	return &Env{
+		Listen:    net.Listen,
+		Dial:      new(net.Dialer).DialContext,
+		Proxy:     http.ProxyFromEnvironment,
+		DiskSpace: diskSpace,
+		Rand:      Seeded(rand.Uint64()),
+	}
+}
+
+// OrReal returns e, or the real surroundings if e is nil.
+func (e *Env) OrReal() *Env {
+	if e == nil {
+		return Real()
+	}
+	return e
+}
+
+// DialWithin returns a Dial that gives up after a timeout.
+func (e *Env) DialWithin(timeout time.Duration) func(ctx context.Context, network, address string) (net.Conn, error) {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return e.Dial(ctx, network, address)
+	}
+}
+
+// Transport returns a new HTTP transport that uses Dial and Proxy. Its owner must close its idle connections.
+func (e *Env) Transport() *http.Transport {
+	return &http.Transport{
+		Proxy:               e.Proxy,
+		DialContext:         e.DialWithin(10 * time.Second),
+		TLSHandshakeTimeout: 10 * time.Second,
+		IdleConnTimeout:     30 * time.Second,
+		ForceAttemptHTTP2:   true,
+	}
+}
+
+// Between returns a random duration from least to most, both included.
+func (e *Env) Between(least, most time.Duration) time.Duration {
+	return least + time.Duration(e.Rand.Int64N(int64(max(most-least, 0))+1))
+}
+
+// Seeded returns a generator that is safe for concurrent use. The same seed gives the same numbers.
+func Seeded(seed uint64) *rand.Rand { return rand.New(&lockedSource{source: rand.NewPCG(seed, 0)}) }
+
+// lockedSource makes a rand.Rand safe for concurrent use, since the source is its only state.
+type lockedSource struct {
+	mu     sync.Mutex
+	source rand.Source
+}
+
+// Uint64 implements rand.Source.
+func (s *lockedSource) Uint64() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.source.Uint64()
+}
