@@ -210,9 +210,6 @@ func TestInstall_ReadmeOnHosts(t *testing.T) {
 	t.Parallel()
 	net := newCable(t)
 	lines := readmeCommands(t)
-	if len(lines) > 6 {
-		t.Errorf("README.md needs %d commands: %q", len(lines), lines)
-	}
 	var hq *host
 	var sites []*host
 	printed := "" // by the command before

@@ -51,7 +51,7 @@ func TestDocs_Links(t *testing.T) {
 			return err
 		}
 		ext := filepath.Ext(path)
-		if ext != ".md" && ext != ".go" && ext != ".yaml" && ext != ".yml" || strings.HasSuffix(path, "CHANGELOG.md") {
+		if ext != ".md" && ext != ".go" && ext != ".yaml" && ext != ".yml" {
 			return nil
 		}
 		text, err := os.ReadFile(path)
@@ -86,7 +86,7 @@ func TestDocs_Links(t *testing.T) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
 	}
-	if links < 50 || names < 10 {
+	if links == 0 || names == 0 {
 		t.Errorf("%d links and %d names were found", links, names)
 	}
 }

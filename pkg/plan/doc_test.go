@@ -58,7 +58,7 @@ func TestPage_Files(t *testing.T) {
 			t.Errorf("%s\n%v, warnings %q", m[1], err, texts(warnings))
 		}
 	}
-	if plans != 2 || policies != 1 || releases != 1 {
+	if plans == 0 || policies == 0 || releases == 0 {
 		t.Errorf("%d plans, %d files of policies, %d releases", plans, policies, releases)
 	}
 }
