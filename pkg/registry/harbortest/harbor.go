@@ -50,6 +50,8 @@ type Config struct {
 	HookURL string
 	// HookAuth is the Authorization header of webhooks.
 	HookAuth string
+	// HookTransport sends the webhooks; nil: the network of this machine.
+	HookTransport http.RoundTripper
 	// CloudEvents selects that format for webhooks.
 	CloudEvents bool
 	// Knobs are the initial settings.
@@ -364,6 +366,27 @@ func (h *Harbor) Tag(repo, tag string) string {
 		return r.tags[tag]
 	}
 	return ""
+}
+
+// Tags returns the digests of all tags, by REPOSITORY:TAG.
+func (h *Harbor) Tags() map[string]string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	tags := map[string]string{}
+	for name, r := range h.repos {
+		for tag, digest := range r.tags {
+			tags[name+":"+tag] = digest
+		}
+	}
+	return tags
+}
+
+// RemoveRepositories removes all content and all uploads. Projects and accounts stay.
+func (h *Harbor) RemoveRepositories() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	clear(h.repos)
+	clear(h.uploads)
 }
 
 // Content returns the bytes of a manifest or blob.

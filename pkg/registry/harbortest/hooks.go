@@ -44,7 +44,10 @@ func (h *hooks) stop() {
 }
 
 func (h *hooks) run() {
-	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{}}
+	client := &http.Client{Timeout: 5 * time.Second, Transport: h.cfg.HookTransport}
+	if client.Transport == nil {
+		client.Transport = &http.Transport{}
+	}
 	defer client.CloseIdleConnections()
 	for {
 		select {

@@ -1,0 +1,128 @@
+package world
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+// Plain makes a Registry an ordinary one without logins, for the registry type oci.
+var Plain = harbortest.Knobs{Plain: true, Open: true, Sessions3: true}
+
+// Registry is a registry in memory. The embedded Harbor has its content, its knobs and its faults.
+type Registry struct {
+	*harbortest.Harbor
+	// Addr is IP:PORT, and URL is the same with http://.
+	Addr, URL string
+
+	host *Host
+
+	mu      sync.Mutex
+	process *Process
+	tags    map[string]string // as last reported to moved
+	moved   func(ref, digest string)
+}
+
+// Registry starts a registry on a free port. It runs in a process of its own until the test ends. With zero Knobs
+// it is a Harbor; see also Plain.
+func (h *Host) Registry(cfg harbortest.Config) *Registry {
+	h.w.mu.Lock()
+	r := &Registry{host: h, Addr: h.freePort().addr.String()}
+	h.w.mu.Unlock()
+	r.URL = "http://" + r.Addr
+	cfg.HookTransport = hookTransport{r}
+	r.Harbor = harbortest.New(cfg)
+	r.Start()
+	h.w.t.Cleanup(func() { r.Stop(); r.Close() })
+	return r
+}
+
+// Start serves again after Stop, or after the host was powered off and on. The content is as it was.
+func (r *Registry) Start() {
+	p := r.host.Process()
+	l, err := p.Env.Listen("tcp", r.Addr)
+	if err != nil {
+		r.host.w.t.Errorf("starting the registry of %s: %v", r.host.Name, err)
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.process = p
+	go func() { _ = http.Serve(l, r) }() // it ends with the process
+}
+
+// Stop kills the registry's process.
+func (r *Registry) Stop() { r.running().Kill() }
+
+func (r *Registry) running() *Process {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.process
+}
+
+// Wipe removes all repositories, as the loss of a disk does.
+func (r *Registry) Wipe() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.RemoveRepositories()
+	r.tags = nil
+}
+
+// OnMove sets a function that is called for each tag that a request has moved, before the client gets the response.
+// The digest of a deleted tag is empty. Calls come one at a time, and must not block.
+func (r *Registry) OnMove(f func(ref, digest string)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.moved, r.tags = f, r.Tags()
+}
+
+// ServeHTTP implements http.Handler.
+func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if req.Method == http.MethodPut || req.Method == http.MethodDelete {
+		defer r.reportMoves()
+	}
+	r.Harbor.ServeHTTP(w, req)
+}
+
+func (r *Registry) reportMoves() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.moved == nil {
+		return
+	}
+	now, all := r.Tags(), map[string]string{}
+	maps.Copy(all, r.tags)
+	maps.Copy(all, now)
+	for _, ref := range slices.Sorted(maps.Keys(all)) {
+		if now[ref] != r.tags[ref] {
+			r.moved(ref, now[ref])
+		}
+	}
+	r.tags = now
+}
+
+// Client returns a client on the registry's host that is logged in, such as for registrytest.Push.
+func (r *Registry) Client() *registry.Client {
+	c, err := registry.New(registry.Config{
+		URL: r.URL, Transport: r.host.Env().Transport(), UserAgent: "docker",
+		Username: r.Username(), Password: func() (string, error) { return r.Password(), nil },
+	})
+	if err != nil {
+		panic(err) // the URL is always valid
+	}
+	return c
+}
+
+// hookTransport sends webhooks from the registry's current process.
+type hookTransport struct{ r *Registry }
+
+// RoundTrip implements http.RoundTripper.
+func (t hookTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	once := t.r.running().Env.Transport()
+	once.DisableKeepAlives = true
+	return once.RoundTrip(req)
+}
