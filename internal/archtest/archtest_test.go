@@ -33,7 +33,7 @@ var rank = map[string]int{
 	// The parts of the agent, each with those before it.
 	"pkg/agent/internal/work": 10, "pkg/agent/internal/words": 10, "pkg/agent/internal/naming": 10, "pkg/agent/internal/peers": 11,
 	"pkg/agent/internal/calls": 10, "pkg/agent/internal/guard": 12, "pkg/agent/internal/metrics": 12, "pkg/agent/internal/causes": 12,
-	"pkg/agent/internal/faults":  12,
+	"pkg/agent/internal/faults": 12, "pkg/agent/internal/promoted": 10,
 	"pkg/agent/internal/local":   13,
 	"pkg/agent/internal/history": 14, "pkg/agent/internal/issuer": 14,
 	"pkg/agent/internal/source":  15,

@@ -126,7 +126,6 @@ func join(site *local.Site, opts Options) *Agent {
 	a.auditor = &audit.Auditor{Site: site, Source: a.source, Deliverer: a.deliverer, Publisher: a.publisher}
 	a.keeper = keeper.New(keeper.Keeper{Site: site, History: a.history, Source: a.source, Deliverer: a.deliverer,
 		Publisher: a.publisher, Auditor: a.auditor})
-	a.rollouts = &rollout.Runner{Site: site, AskReceipts: a.overview.AskReceipts}
 	a.issuer = &issuer.Issuer{Site: site}
 	a.doctor = &diagnose.Doctor{Site: site, File: opts.Configuration, Overview: a.overview, History: a.history,
 		Source: a.source, Publisher: a.publisher, Keeper: a.keeper, Issuer: a.issuer}
@@ -192,7 +191,7 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 		return nil, errors.Join(err, a.Close())
 	}
 	if err := errors.Join(a.history.LoadMarker(), a.publisher.LoadWebhooks(), a.history.LoadBaseline(),
-		a.assemble(), a.LoadNames(), a.LoadRegistryOpen(), a.keeper.LoadRepairs(), a.rollouts.Open(), a.registerMeasures()); err != nil {
+		a.assemble(), a.LoadNames(), a.LoadRegistryOpen(), a.keeper.LoadRepairs(), a.openRollouts(), a.registerMeasures()); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	page := webpage.Config{Fabric: admin.Page{Server: &admin.Server{Parts: a.admin, Local: true}}, Logger: a.Logger,
@@ -262,6 +261,21 @@ func (a *Agent) assemble() error {
 		return err
 	}
 	a.Node, err = tree.New(a.treeConfig())
+	return err
+}
+
+func (a *Agent) openRollouts() (err error) {
+	c := rollout.Config{
+		Group: a.Config.Group, Headquarters: a.Config.Headquarters(),
+		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify,
+		Node: a.Node, Propose: a.Change, OtherHistory: a.OtherHistory, Manifest: a.Store.Manifest,
+		Promotions: &a.Promotions, AskReceipts: a.overview.AskReceipts,
+		Values: a.Site, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer,
+	}
+	if a.Config.Trust.Records == "signed" && a.Identity != nil {
+		c.VerifySigned = a.Identity.VerifySigned
+	}
+	a.rollouts, err = rollout.New(c)
 	return err
 }
 

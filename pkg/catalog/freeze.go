@@ -230,3 +230,20 @@ func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 
 // Freeze returns this group's own freeze, even if it has expired; nil if there is none.
 func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
+
+// FrozenBy returns the freeze that keeps a record's tag unchanged for the longest time, and when it stops doing
+// so. It returns nil if no freeze applies. A freeze ends early for a record whose policy limits freezes.
+func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
+	for _, f := range freezes {
+		end := f.GetUntil().AsTime()
+		if most := rec.GetMaxFreeze().AsDuration(); most > 0 {
+			if bound := f.GetSince().AsTime().Add(most); bound.Before(end) {
+				end = bound
+			}
+		}
+		if end.After(now) && end.After(until) {
+			by, until = f, end
+		}
+	}
+	return by, until
+}

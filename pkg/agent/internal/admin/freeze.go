@@ -80,7 +80,7 @@ func (s *Server) setFreezeBelow(
 			if len(s.Parts.Node.Subtree(req.GetGroup())) == 0 {
 				return nil, s.Parts.Overview.UnknownGroup(s.Parts.Node.Health(), req.GetGroup())
 			}
-			resp, err := rollout.SetFreezeBelow(ctx, s.Parts.Site, req, actor)
+			resp, err := rollout.SetFreezeBelow(ctx, s.Parts.Node, s.Parts.Config.Group, req, actor)
 			switch {
 			case !s.Parts.Config.Headquarters():
 			case resp.GetThawed():

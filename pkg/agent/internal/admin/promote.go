@@ -14,7 +14,6 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -91,7 +90,7 @@ func (s *Server) startRollout(
 		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Parts.Config.Rollouts, p)...)
 		return resp, nil
 	}
-	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), local.SpanPromote)
+	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
 	if err := s.Parts.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {

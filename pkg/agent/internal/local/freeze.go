@@ -9,28 +9,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// FrozenBy returns the freeze that keeps a ref unchanged for the longest time, and until when; nil: none
-// does. A freeze ends at its own end, or earlier if the policy allows only so much for the ref.
-func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
-	for _, f := range freezes {
-		end := f.GetUntil().AsTime()
-		if most := rec.GetMaxFreeze().AsDuration(); most > 0 {
-			if bound := f.GetSince().AsTime().Add(most); bound.Before(end) {
-				end = bound
-			}
-		}
-		if end.After(now) && end.After(until) {
-			by, until = f, end
-		}
-	}
-	return by, until
-}
-
 // Frozen returns the freeze that keeps a record's tag unchanged at this site now, and until when; nil: none
 // does.
 func (s *Site) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	now := time.Now()
-	return FrozenBy(s.Node.Catalog().Freezes(now), rec, now)
+	return catalog.FrozenBy(s.Node.Catalog().Freezes(now), rec, now)
 }
 
 // PastFreezes returns the image to which a frozen tag that shows ours goes back, since a person had frozen groups follow a
@@ -38,7 +21,7 @@ func (s *Site) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 func (s *Site) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
 	now := time.Now()
 	freezes := slices.DeleteFunc(s.Node.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
-		by, _ := FrozenBy([]*catalogv1.Freeze{f}, rec, now)
+		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		return by == nil
 	})
 	return pastFreezes(freezes, catalog.RefOf(rec), s.Config.Group, ours)

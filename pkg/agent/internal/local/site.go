@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -53,13 +54,13 @@ type Site struct {
 	Checks   *Checks
 	Calls    *calls.Log
 
-	Kept        kept        // the tags that the group keeps
-	Ahead       ahead       // content that is here before its tag shows it
-	FirstSeen   firstSeen   // when each record came
-	Standby     Standby     // refs for which another member of a shared storage works
-	Receipts    receipts    // who sent how much for the deliveries in progress
-	LacksLayers lacksLayers // refs that are shown without foreign layers
-	Promotions  Promotions  // from one repository into another
+	Kept        kept           // the tags that the group keeps
+	Ahead       ahead          // content that is here before its tag shows it
+	FirstSeen   firstSeen      // when each record came
+	Standby     Standby        // refs for which another member of a shared storage works
+	Receipts    receipts       // who sent how much for the deliveries in progress
+	LacksLayers lacksLayers    // refs that are shown without foreign layers
+	Promotions  promoted.Index // from one repository into another
 	subjects    longSubjects
 	shadow      shadow // see shadow.go
 

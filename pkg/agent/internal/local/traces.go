@@ -27,9 +27,6 @@ const (
 	SpanBlob      = "put blob"
 	SpanTag       = "put tag"
 	SpanRemove    = "remove tag"
-	SpanPromote   = "promote"
-	SpanWave      = "wave"
-	SpanRollout   = "rollout"
 )
 
 // Outcomes of spans that neither failed nor did what they began for.

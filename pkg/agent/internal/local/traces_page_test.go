@@ -15,7 +15,8 @@ import (
 
 // TestTracingPage: the page of traces lists each span and each attribute, and no others.
 func TestTracingPage(t *testing.T) {
-	spans := constants(t, "traces.go", func(name, _ string) bool { return strings.HasPrefix(strings.ToLower(name), "span") })
+	isSpan := func(name, _ string) bool { return strings.HasPrefix(strings.ToLower(name), "span") }
+	spans := append(constants(t, "traces.go", isSpan), constants(t, "../rollout/traces.go", isSpan)...)
 	attributes := constants(t, filepath.Join("..", "..", "..", "tracing", "span.go"), func(_, typ string) bool { return typ == "Key" })
 	ofResource := []string{"service.name", "service.version", "service.instance.id", "fanout.site", "fanout.group"} // TestStart of pkg/tracing
 	for heading, want := range map[string][]string{"Spans": spans, "Attributes": append(attributes, ofResource...)} {

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -82,7 +82,7 @@ const (
 func List(
 	snap *catalog.Snapshot, req *adminv1.RolloutsRequest, logger *slog.Logger, send func(*adminv1.RolloutsResponse) error,
 ) error {
-	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: local.Now()}
+	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: timestamppb.Now()}
 	slices.Reverse(resp.Rollouts)
 	if !req.GetArchived() {
 		return send(resp)

@@ -10,21 +10,27 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// SetFreezeBelow has a group below change its freeze, in a person's name. Each group on the route passes the request on.
+// Routes finds the tunnel that leads to a group below.
+type Routes interface {
+	Toward(group string) (tree.Tunnel, bool)
+}
+
+// SetFreezeBelow asks a group below own to change its freeze in a person's name. Each group on the route
+// forwards the request.
 func SetFreezeBelow(
-	ctx context.Context, site *local.Site, req *adminv1.SetFreezeRequest, actor string,
+	ctx context.Context, routes Routes, own string, req *adminv1.SetFreezeRequest, actor string,
 ) (*adminv1.SetFreezeResponse, error) {
-	t, ok := site.Node.Toward(req.GetGroup())
+	t, ok := routes.Toward(req.GetGroup())
 	if !ok {
 		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", req.GetGroup())
 	}
 	if actor == access.Local {
-		actor += " at " + site.Config.Group // there, it would be somebody else
+		actor += " at " + own // the group below has a local user of its own
 	}
 	resp, err := adminv1.NewAdminServiceClient(t.Conn).SetFreeze(peers.OnBehalf(ctx, actor), req)
 	if err == nil {
@@ -35,7 +41,7 @@ func SetFreezeBelow(
 	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
 		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them, or ask one "+
 			"of them to freeze or thaw", t.Group)
-	case !strings.HasPrefix(text, t.Group): // else a group further down has said it
+	case !strings.HasPrefix(text, t.Group): // otherwise a group further down has added the name
 		text = t.Group + ": " + text
 	}
 	return nil, status.Error(code, text)

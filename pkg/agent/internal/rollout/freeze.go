@@ -7,8 +7,6 @@ import (
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 )
 
 // freezeReporter adds events for freezes of the groups below headquarters, so that users who wait for such a group
@@ -24,7 +22,7 @@ const reportedBefore = time.Minute
 // update reports freezes that have begun or ended, at most once a second. At the first update in a term of
 // leadership, older freezes count as reported.
 func (f *freezeReporter) update(
-	now time.Time, own string, groups func() []*treev1.GroupHealth, events *local.Events,
+	now time.Time, own string, groups func() []*treev1.GroupHealth, events Events,
 ) {
 	if now.Sub(f.at) < observeEvery {
 		return

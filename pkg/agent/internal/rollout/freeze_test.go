@@ -9,9 +9,16 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 )
+
+// events records the reason of each event and the first word of its message.
+type events []string
+
+func (e *events) Normal(reason, _, message string)  { e.AddForAll("Normal", reason, nil, message) }
+func (e *events) Warning(reason, _, message string) { e.AddForAll("Warning", reason, nil, message) }
+func (e *events) AddForAll(_, reason string, _ []string, message string) {
+	*e = append(*e, reason+" "+strings.Fields(message)[0])
+}
 
 // TestFreezesBelow: each freeze and its end are reported once, also after another member became the root.
 func TestFreezesBelow(t *testing.T) {
@@ -23,16 +30,11 @@ func TestFreezesBelow(t *testing.T) {
 	list := []*treev1.GroupHealth{
 		{Group: "hq", Freeze: freeze(0, time.Hour)}, {Group: "hq/gd", Freeze: freeze(-time.Hour, time.Hour)}, {Group: "hq/hn", Freeze: freeze(-time.Second, 10*time.Minute)}, {Group: "hq/gx"},
 	}
-	e := local.NewEvents("hq-a")
 	w := freezeReporter{}
-	look := func(after time.Duration) (out []string) {
-		_, from, _ := e.Since(0)
-		w.update(now.Add(after), "hq", func() []*treev1.GroupHealth { return list }, e)
-		more, _, _ := e.Since(from)
-		for _, ev := range more {
-			out = append(out, ev.GetReason()+" "+strings.Fields(ev.GetMessage())[0])
-		}
-		return out
+	look := func(after time.Duration) []string {
+		var e events
+		w.update(now.Add(after), "hq", func() []*treev1.GroupHealth { return list }, &e)
+		return e
 	}
 	for _, c := range []struct {
 		after  time.Duration

@@ -173,11 +173,11 @@ func (c *Controller) askException(ctx context.Context, group, by string, x *cata
 	return s.why
 }
 
-// askException has this group, or one below it, add an exception to its freeze, in a person's name.
+// askException asks this group, or one below it, to add an exception to its freeze in a person's name.
 func (r *Runner) askException(ctx context.Context, group, by string, x *catalogv1.FreezeException) error {
-	if group == r.Config.Group {
-		return r.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
+	if group == r.Group {
+		return r.Propose(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
 	}
-	_, err := SetFreezeBelow(ctx, r.Site, &adminv1.SetFreezeRequest{Group: group, Exception: x}, by)
+	_, err := SetFreezeBelow(ctx, r.Node, r.Group, &adminv1.SetFreezeRequest{Group: group, Exception: x}, by)
 	return err
 }

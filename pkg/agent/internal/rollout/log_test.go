@@ -10,9 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // TestLog: headquarters logs when a rollout starts, pauses, ends and goes back, but none of the steps in between. The next root
@@ -28,7 +26,7 @@ func TestLog(t *testing.T) {
 			}
 			return a
 		}}))
-		r := &Runner{Site: &local.Site{Logger: logger, Events: local.NewEvents("hq"), Config: &config.Config{Group: "hq"}}}
+		r := &Runner{Config: Config{Group: "hq", Logger: logger, Events: &events{}}}
 		finder := newStepFinder(r.reportStep)
 		finder.Update(f.catalog())
 		logs := func(want ...string) {

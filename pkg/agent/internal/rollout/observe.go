@@ -11,7 +11,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -387,7 +386,7 @@ func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
 			continue
 		}
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-		if f, until := local.FrozenBy(freezes, rec, o.now); f != nil {
+		if f, until := catalog.FrozenBy(freezes, rec, o.now); f != nil {
 			return causes.DescribeFreeze(f, until)
 		}
 	}

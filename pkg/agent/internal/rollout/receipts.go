@@ -63,10 +63,10 @@ type asked struct {
 
 // newReceipts returns the receipts for one term of leadership, which ends with ctx; nil if none are required.
 func (r *Runner) newReceipts(ctx context.Context) *receipts {
-	if r.Config.Trust.Records != "signed" || r.Identity == nil {
+	if r.VerifySigned == nil {
 		return nil
 	}
-	return &receipts{ctx: ctx, ask: r.AskReceipts, verify: r.Identity.VerifySigned, slots: make(chan struct{}, receiptsAtOnce),
+	return &receipts{ctx: ctx, ask: r.AskReceipts, verify: r.VerifySigned, slots: make(chan struct{}, receiptsAtOnce),
 		epoch:     func() string { return r.Node.Catalog().Position().GetEpoch() },
 		confirmed: map[receiptKey]bool{}, sites: map[string]*asked{}}
 }

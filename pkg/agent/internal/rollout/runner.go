@@ -4,6 +4,7 @@ package rollout
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -13,43 +14,97 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Runner runs the rollouts while this agent is the root of headquarters. What must survive a change of the root is in
-// the catalog.
-type Runner struct {
-	*local.Site
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	Routes
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	Health(refs ...catalog.Ref) tree.HealthView
+	WatchHealth() (changed <-chan struct{}, stop func())
+	RootContext(context.Context) (term context.Context, isRoot bool)
+	WatchRoster() (changed <-chan struct{}, stop func())
+}
 
+// Events records what fanoutctl events shows.
+type Events interface {
+	Normal(reason, ref, message string)
+	Warning(reason, ref, message string)
+	AddForAll(kind, reason string, refs []string, message string)
+}
+
+// Values stores small values across restarts. ReadValue leaves v unchanged if the key is missing.
+type Values interface {
+	ReadValue(key string, v any) error
+	WriteValue(key string, v any) error
+}
+
+// Config has everything that a Runner needs.
+type Config struct {
+	Group        string // this site's group
+	Headquarters bool   // Run does nothing in other groups
+	Rollouts     config.Rollouts
+	Notify       []config.Notify
+
+	Node Node
+	// Propose changes the catalog. It also succeeds if the change has no effect.
+	Propose func(ctx context.Context, actor string, c *catalogv1.Change) error
+	// OtherHistory reports whether a group below follows another history of the catalog.
+	OtherHistory func(*treev1.GroupHealth) bool
+	// Manifest reads a manifest that this site has stored.
+	Manifest   func(digest string) (store.Manifest, error)
+	Promotions *promoted.Index
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
+	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
+	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
+
+	Values  Values
+	Events  Events
+	Logger  *slog.Logger
+	Metrics prometheus.Registerer
+	Tracer  *tracing.Tracer // may be nil
+}
+
+// Runner runs the rollouts while this agent is the root of headquarters. Everything that the next root needs is
+// in the catalog. The Runner itself owns only the notifications that wait to be sent.
+type Runner struct {
+	Config
 
 	count     *prometheus.GaugeVec
 	notifiers []*notifier
 }
 
-// Open registers the metrics, and reads the configuration of notifications.
-func (r *Runner) Open() (err error) {
+// New registers the metrics and loads the chat messages that are still waiting. It starts nothing.
+func New(c Config) (r *Runner, err error) {
+	r = &Runner{Config: c}
 	if r.count, err = newRolloutCount(r.Metrics); err != nil {
-		return err
+		return nil, err
 	}
-	if r.notifiers, err = newNotifiers(r.Config.Notify, r.Logger, r.Metrics); err != nil {
-		return err
+	if r.notifiers, err = newNotifiers(r.Notify, r.Logger, r.Metrics); err != nil {
+		return nil, err
 	}
 	for _, n := range r.notifiers {
 		if n.isChat() {
 			if err := r.keepWaiting(n); err != nil {
-				return err
+				return nil, err
 			}
 		}
 	}
-	return nil
+	return r, nil
 }
 
 // Run runs the rollouts whenever this agent is the root of headquarters, until ctx ends.
 func (r *Runner) Run(ctx context.Context) {
-	if !r.Config.Headquarters() {
+	if !r.Headquarters {
 		return
 	}
 	changed, stop := r.Node.WatchRoster()
@@ -81,11 +136,11 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer stopHealth()
 	receipts := r.newReceipts(ctx)
 	defer receipts.wait()
-	checks := r.Config.Rollouts
+	checks := r.Rollouts
 	c := (&Controller{
-		Group: r.Config.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation, Client: newCheckClient(checks.Checks, checks.Logins...),
+		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation, Client: newCheckClient(checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(checks.Checks, checks.Logins...), Logger: r.Logger,
-		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Change(ctx, "fanout", c) },
+		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Propose(ctx, "fanout", c) },
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
 			return FabricView{Groups: v.Groups, Sites: v.Sites, Other: r.OtherHistory, Receipt: receipts.check(), Pending: func(site string,
@@ -95,12 +150,12 @@ func (r *Runner) runTerm(ctx context.Context) {
 		},
 	}).init()
 	c.exceptions.ask = r.askException
-	c.signatures = &signatures{own: r.Config.Group, manifest: r.Store.Manifest, propose: r.Change, logger: r.Logger,
-		promotions: &r.Promotions}
+	c.signatures = &signatures{own: r.Group, manifest: r.Manifest, propose: r.Propose, logger: r.Logger,
+		promotions: r.Promotions}
 	steps := newStepFinder(r.reportStep)
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
-	archive := &archiver{propose: r.Change, logger: r.Logger}
+	archive := &archiver{propose: r.Propose, logger: r.Logger}
 	defer r.count.Reset()
 	var notifying sync.WaitGroup
 	defer notifying.Wait()
@@ -110,7 +165,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 		}
 	}
 	c.Run(ctx, changed, health, func(snap *catalog.Snapshot) {
-		freezes.update(time.Now(), r.Config.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
+		freezes.update(time.Now(), r.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
 		countRollouts(r.count, snap.Rollouts())
 		steps.Update(snap)
 		spans.update(snap.Rollouts())

@@ -195,7 +195,7 @@ func (r *Runner) reportStep(s Step) {
 	message := messageOf(s, time.Now())
 	for _, n := range r.notifiers {
 		n.Add(cloudEvent{
-			SpecVersion: "1.0", ID: s.Id, Source: "/fanout/" + r.Config.Group, Type: "io.fanout.rollout." + s.Kind,
+			SpecVersion: "1.0", ID: s.Id, Source: "/fanout/" + r.Group, Type: "io.fanout.rollout." + s.Kind,
 			Subject: ro.GetId(), Time: s.step.GetAt().AsTime(),
 			DataContentType: "application/json", Data: data,
 		}, message)

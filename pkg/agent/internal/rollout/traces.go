@@ -5,9 +5,15 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tracing"
+)
+
+// Names of spans. Each is explained in docs/monitoring.md.
+const (
+	SpanPromote = "promote"
+	spanWave    = "wave"
+	spanRollout = "rollout"
 )
 
 // TracePromotion ends the span of a promotion that has started its rollout.
@@ -84,7 +90,7 @@ func (s *spanRecorder) start(r *catalogv1.Rollout, name string, from tracing.Fro
 
 func (s *spanRecorder) recordWave(r *catalogv1.Rollout, i int) {
 	w := r.GetWaves()[i]
-	span := s.start(r, local.SpanWave, tracing.From{At: w.GetOpened().AsTime()})
+	span := s.start(r, spanWave, tracing.From{At: w.GetOpened().AsTime()})
 	span.Text(tracing.Rollout, r.GetId())
 	span.Text(tracing.Wave, w.GetName())
 	span.Texts(tracing.Groups, r.GetPlan().GetWaves()[i].GetGroups())
@@ -93,7 +99,7 @@ func (s *spanRecorder) recordWave(r *catalogv1.Rollout, i int) {
 }
 
 func (s *spanRecorder) recordRollout(r *catalogv1.Rollout) {
-	span := s.start(r, local.SpanRollout, tracing.From{At: r.GetStarted().AsTime()})
+	span := s.start(r, spanRollout, tracing.From{At: r.GetStarted().AsTime()})
 	describeRollout(span, r)
 	setOutcome(span, r.GetPhase(), r.GetPhase() != catalog.RolloutSucceeded)
 	span.EndAt(r.GetEnded().AsTime())

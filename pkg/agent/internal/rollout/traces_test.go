@@ -14,7 +14,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
@@ -23,7 +22,7 @@ import (
 // What ended before is not recorded.
 func TestRolloutSpans(t *testing.T) {
 	tracer, sent := agenttest.Tracer(t)
-	_, promote := tracer.Start(t.Context(), local.SpanPromote)
+	_, promote := tracer.Start(t.Context(), SpanPromote)
 	const zero = 1_700_000_000
 	at := func(s int64) *timestamppb.Timestamp { return timestamppb.New(time.Unix(zero+s, 0)) }
 	parent, err := hex.DecodeString(strings.Split(promote.Traceparent(), "-")[2])

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// People can't leave out what they have read, so a new root does not repeat the messages of the last hour in a chat. Instead, the
-// agent that has them goes on sending them when it is no longer the root, and after a restart.
+// A program can ignore a notification that it gets twice, but a person can't. So a new root does not repeat the
+// last hour's messages in a chat. Instead, the agent that queued a message keeps trying to send it, even after
+// a restart or when it is no longer the root.
 
 // waiting is a message that waits for a chat, as it is stored.
 type waiting struct {
@@ -40,12 +41,12 @@ func (n *notifier) keep() {
 func (r *Runner) keepWaiting(n *notifier) error {
 	key := fmt.Sprintf("notify/%x", sha256.Sum256([]byte(n.to.Format+" "+n.to.URL+" "+n.to.URLFile)))
 	var list []waiting
-	if err := r.ReadValue(key, &list); err != nil {
+	if err := r.Values.ReadValue(key, &list); err != nil {
 		return err
 	}
 	for _, x := range list {
 		n.queue = append(n.queue, notice{event: cloudEvent{ID: x.ID}, message: x.Message, since: x.Since})
 	}
-	n.store = func(list []waiting) error { return r.WriteValue(key, list) }
+	n.store = func(list []waiting) error { return r.Values.WriteValue(key, list) }
 	return nil
 }

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"log/slog"
 	"net/http"
@@ -11,20 +12,27 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/store"
 )
+
+// values stores values as JSON in memory.
+type values map[string][]byte
+
+func (m values) ReadValue(key string, v any) error {
+	if m[key] == nil {
+		return nil
+	}
+	return json.Unmarshal(m[key], v)
+}
+
+func (m values) WriteValue(key string, v any) (err error) {
+	m[key], err = json.Marshal(v)
+	return err
+}
 
 // TestNotifier_KeepsForAChat: a message that a chat has not taken is still sent after the agent has restarted, and once.
 func TestNotifier_KeepsForAChat(t *testing.T) {
-	s, err := store.Open(store.Config{Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	r := &Runner{Site: &local.Site{Store: naming.Store{Store: s}}}
+	r := &Runner{Config: Config{Values: values{}}}
 	synctest.Test(t, func(t *testing.T) {
 		for _, tc := range []struct {
 			name string

@@ -1,4 +1,6 @@
-package local
+// Package promoted finds the images that rollouts brought from one repository into another. Signatures that
+// are added to such an image later must follow it.
+package promoted
 
 import (
 	"cmp"
@@ -21,18 +23,18 @@ type Promotion struct {
 	Target   *catalogv1.Descriptor
 }
 
-// PromotionKey identifies a promotion.
-type PromotionKey struct {
+// Key identifies a promotion.
+type Key struct {
 	Rollout  string
 	From, To catalog.Ref
 }
 
 // Key returns what identifies the promotion.
-func (p Promotion) Key() PromotionKey { return PromotionKey{p.Rollout, p.From, p.To} }
+func (p Promotion) Key() Key { return Key{p.Rollout, p.From, p.To} }
 
-// Promotions finds the promotions from one repository into another, since later signatures of an image follow it. Only
-// headquarters knows rollouts. It reads each archived one once, and is safe for concurrent use.
-type Promotions struct {
+// Index finds promotions in the catalog. It finds none below headquarters, because only headquarters stores
+// rollouts. It unpacks each archived rollout once. The zero value is ready, and is safe for concurrent use.
+type Index struct {
 	mu       sync.Mutex
 	archived []*catalogv1.ArchivedRollout // as they were last read
 	read     map[string][]Promotion       // by rollout
@@ -44,7 +46,7 @@ type Promotions struct {
 type image struct{ repository, digest string }
 
 // Sources returns the refs in other repositories from which an image was promoted into a repository.
-func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []catalog.Ref {
+func (x *Index) Sources(snap *catalog.Snapshot, repo, digest string) []catalog.Ref {
 	x.mu.Lock()
 	x.update(snap)
 	out := slices.Clone(x.sources[image{repo, digest}])
@@ -59,8 +61,9 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	return out
 }
 
-// Of returns the promotions from or into some repositories whose image the second one still has at some site, oldest first.
-func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
+// Of returns the promotions from or into some repositories, oldest first. It leaves out images that no group
+// has in the destination any more.
+func (x *Index) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.update(snap)
@@ -91,7 +94,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 }
 
 // update reads the rollouts that were archived since the last time.
-func (x *Promotions) update(snap *catalog.Snapshot) {
+func (x *Index) update(snap *catalog.Snapshot) {
 	list := snap.Archived()
 	if len(list) == len(x.archived) && (len(list) == 0 || &list[0] == &x.archived[0]) { // the catalog never changes a list
 		return
