@@ -18,7 +18,7 @@ import (
 )
 
 // Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy may be nil.
+// once the Env is in use. Only Proxy may be nil. The methods of a nil Env use the real surroundings.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -58,14 +58,14 @@ func (e *Env) DialWithin(timeout time.Duration) func(ctx context.Context, networ
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		return e.Dial(ctx, network, address)
+		return e.OrReal().Dial(ctx, network, address)
 	}
 }
 
 // Transport returns a new HTTP transport that uses Dial and Proxy. Its owner must close its idle connections.
 func (e *Env) Transport() *http.Transport {
 	return &http.Transport{
-		Proxy:               e.Proxy,
+		Proxy:               e.OrReal().Proxy,
 		DialContext:         e.DialWithin(10 * time.Second),
 		TLSHandshakeTimeout: 10 * time.Second,
 		IdleConnTimeout:     30 * time.Second,
@@ -75,7 +75,7 @@ func (e *Env) Transport() *http.Transport {
 
 // Between returns a random duration from least to most, both included.
 func (e *Env) Between(least, most time.Duration) time.Duration {
-	return least + time.Duration(e.Rand.Int64N(int64(max(most-least, 0))+1))
+	return least + time.Duration(e.OrReal().Rand.Int64N(int64(max(most-least, 0))+1))
 }
 
 // Seeded returns a generator that is safe for concurrent use. The same seed gives the same numbers.

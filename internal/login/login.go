@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,7 +23,9 @@ import (
 	"github.com/go-jose/go-jose/v4"
 
 	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/redial"
+	"github.com/fanout-io/fanout/internal/wait"
 )
 
 const (
@@ -59,6 +60,8 @@ type Config struct {
 	TeamsClaim string
 	// Now is the clock; nil: time.Now.
 	Now func() time.Time
+	// Env replaces the network of the machine in tests; nil: the real one.
+	Env *env.Env
 }
 
 // Provider is an issuer of ID tokens. It is safe for concurrent use.
@@ -67,7 +70,7 @@ type Provider struct {
 	client *http.Client
 
 	known  atomic.Pointer[metadata]
-	asking sync.Mutex // held during a request for the metadata; guards the fields below
+	asking wait.Lock // held during a request for the metadata; guards the fields below
 	asked  time.Time
 	failed error
 }
@@ -95,7 +98,7 @@ func New(cfg Config) (*Provider, error) {
 		}
 		conf.RootCAs = pool
 	}
-	transport := redial.New(conf, func(t *http.Transport) { t.ResponseHeaderTimeout = askTimeout })
+	transport := redial.New(cfg.Env, conf, func(t *http.Transport) { t.ResponseHeaderTimeout = askTimeout })
 	return &Provider{cfg: cfg, client: &http.Client{Transport: bounded{transport}}}, nil
 }
 
@@ -139,7 +142,9 @@ func (p *Provider) metadata(ctx context.Context, age time.Duration) (*metadata, 
 		return m, nil
 	}
 	if held := p.known.Load(); held == nil {
-		p.asking.Lock()
+		if err := p.asking.Lock(ctx); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		}
 	} else if !p.asking.TryLock() { // another call is asking already
 		return held, nil
 	}

@@ -11,10 +11,11 @@ package redial
 import (
 	"crypto/tls"
 	"io"
-	"net"
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 // Transport is an http.RoundTripper. It is safe for concurrent use.
@@ -23,20 +24,14 @@ type Transport struct {
 	pool    atomic.Pointer[http.Transport]
 }
 
-// New returns a transport that uses the proxy of the environment. conf may be nil. Each change is applied to the
-// settings of every pool of connections.
-func New(conf *tls.Config, changes ...func(*http.Transport)) *Transport {
+// New returns a transport that uses the network and the proxy of e. Both e and conf may be nil. Each change is
+// applied to the settings of every pool of connections.
+func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transport {
 	t := &Transport{newPool: func() *http.Transport {
-		pool := &http.Transport{
-			Proxy:               http.ProxyFromEnvironment,
-			DialContext:         (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-			TLSClientConfig:     conf.Clone(),
-			TLSHandshakeTimeout: 10 * time.Second,
-			ForceAttemptHTTP2:   true,
-			// These two close what remains of a replaced pool, also if the server reads nothing any more.
-			IdleConnTimeout: 30 * time.Second,
-			HTTP2:           &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute},
-		}
+		pool := e.Transport()
+		pool.TLSClientConfig = conf.Clone()
+		// This and the idle timeout close what remains of a replaced pool, also if the server reads nothing any more.
+		pool.HTTP2 = &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute}
 		for _, change := range changes {
 			change(pool)
 		}

@@ -19,7 +19,7 @@ func newClient(t *testing.T, s *redialtest.Server, http2 bool) *http.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &http.Client{Transport: redial.New(&tls.Config{RootCAs: pool}, func(t *http.Transport) {
+	c := &http.Client{Transport: redial.New(nil, &tls.Config{RootCAs: pool}, func(t *http.Transport) {
 		t.ForceAttemptHTTP2, t.MaxIdleConnsPerHost = http2, 8
 	})}
 	t.Cleanup(c.CloseIdleConnections)

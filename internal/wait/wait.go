@@ -1,4 +1,4 @@
-// Package wait pauses a goroutine until a time has passed or its context ends.
+// Package wait pauses a goroutine until a time has passed or a lock is free, unless its context ends first.
 package wait
 
 import (

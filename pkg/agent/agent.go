@@ -39,7 +39,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -114,6 +113,7 @@ type Agent struct {
 // join connects the parts of an agent. Each one uses the site, and parts before it.
 func join(site *local.Site, opts Options) *Agent {
 	a := &Agent{Site: site, opts: opts, serving: make(chan struct{})}
+	site.Env = opts.Env.OrReal()
 	if file, ok := opts.Configuration.(fmt.Stringer); ok {
 		site.ConfigFile = file.String()
 	}
@@ -160,7 +160,7 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 		return nil, err
 	}
 	a.httpCert.Store(cert)
-	if a.Login, err = local.LoadLogin(cfg); err != nil {
+	if a.Login, err = local.LoadLogin(a.Env, cfg); err != nil {
 		return nil, err
 	}
 	if a.trust, err = local.LoadTrust(cfg, a.Logger); err != nil {
@@ -184,10 +184,10 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 	}
 	a.Store.Name = a.Names.Rules.Name
 	if a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"),
-		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger}); err != nil {
+		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger, NoSync: a.Env.NoSync}); err != nil {
 		return nil, err
 	}
-	if a.Calls, err = calls.Open(filepath.Join(cfg.DataDir, "calls"), a.Logger); err != nil {
+	if a.Calls, err = calls.Open(a.Env, filepath.Join(cfg.DataDir, "calls"), a.Logger); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	if err := errors.Join(a.history.LoadMarker(), a.publisher.LoadWebhooks(), a.history.LoadBaseline(),
@@ -213,6 +213,9 @@ func (a *Agent) Close() error {
 	if a.Peers != nil {
 		a.Peers.Close()
 	}
+	if a.Registry != nil {
+		a.Registry.CloseIdleConnections()
+	}
 	if a.Login != nil {
 		a.Login.Close()
 	}
@@ -230,7 +233,7 @@ func (a *Agent) assemble() error {
 	if err := a.openRegistry(); err != nil {
 		return err
 	}
-	a.Peers = peers.NewPeers(a.Identity, a.Config.Group)
+	a.Peers = peers.NewPeers(a.Env, a.Identity, a.Config.Group)
 	a.Peers.Counted = a.countedTo
 	a.download, a.upload = rate.NewLimiter(rate.Inf, 0), rate.NewLimiter(rate.Inf, 0)
 	a.setLimits(a.Config.Limits)
@@ -270,7 +273,7 @@ func (a *Agent) openRollouts() (err error) {
 		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify,
 		Node: a.Node, Propose: a.Change, OtherHistory: a.OtherHistory, Manifest: a.Store.Manifest,
 		Promotions: &a.Promotions, AskReceipts: a.overview.AskReceipts,
-		Values: a.Site, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer,
+		Values: a.Site, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.Env,
 	}
 	if a.Config.Trust.Records == "signed" && a.Identity != nil {
 		c.VerifySigned = a.Identity.VerifySigned
@@ -288,7 +291,7 @@ func (a *Agent) treeConfig() tree.Config {
 	tc.Manifests = source.Manifests{Finder: a.source}
 	tc.OnParent = a.parentChanged
 	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
-	tc.Timeouts, tc.Logger, tc.Registerer = a.opts.Timeouts, a.Logger, a.Metrics
+	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.Env
 	if a.Identity != nil {
 		isMember := func(id identity.ID) error {
 			if id.Group != c.Group || id.Site == "" {
@@ -310,7 +313,7 @@ func (a *Agent) openRegistry() error {
 		rc.Rename = a.NameHere
 	}
 	rc.NewProject = a.source.NewProject
-	rc.MayWrite = a.MayWrite
+	rc.MayWrite, rc.Env = a.MayWrite, a.Env
 	rc.UserAgent, rc.HeaderTimeout, rc.Logger = userAgent(a.Version), cmp.Or(a.opts.RegistryTimeout,
 		registryTimeout), a.Logger
 	switch r.Type {
@@ -325,7 +328,7 @@ func (a *Agent) openRegistry() error {
 		a.registryCert = access.Cert
 		a.RefusePushesUntilReplayed(access.Auth)
 		a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
-			TLS: access.TLS, Auth: access.Auth,
+			TLS: access.TLS, Auth: access.Auth, Env: a.Env,
 			Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.Wants,
 			Keep: a.keeper.KeepInRegistry, Forget: a.keeper.ForgetCollected,
 			Collected: a.keeper.CollectionReporter(),
@@ -419,10 +422,6 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	}
 	parts.Go(func() { a.keeper.FollowMissing(ctx) })
 	parts.Go(func() { a.history.CountExisting(ctx) })
-	for range work.Workers {
-		parts.Go(func() { a.keeper.Work(ctx) })
-	}
-	for range publish.Checkers {
-		parts.Go(func() { a.publisher.CheckAnnounced(ctx) })
-	}
+	parts.Go(func() { a.keeper.Work(ctx) })
+	parts.Go(func() { a.publisher.CheckAnnounced(ctx) })
 }

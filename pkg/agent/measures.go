@@ -147,11 +147,11 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
 		float64(a.Store.Spool().Counters().EvictedBytes))
-	if left, ok := local.FreeSpace(a.Config.DataDir); ok {
+	if left, ok := local.FreeSpace(a.Env, a.Config.DataDir); ok {
 		gauge(ch, descDiskFree, float64(left), "data")
 	}
 	if a.Embedded != nil {
-		if left, ok := local.FreeSpace(a.Config.Registry.Data); ok {
+		if left, ok := local.FreeSpace(a.Env, a.Config.Registry.Data); ok {
 			gauge(ch, descDiskFree, float64(left), "registry")
 		}
 	}

@@ -44,7 +44,7 @@ func (a *Agent) Alive(ctx context.Context) error {
 	a.checks() // needs the locks of all parts
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", a.Config.Fabric.Socket)
+			return a.Env.Dial(ctx, "unix", a.Config.Fabric.Socket)
 		}))
 	if err != nil {
 		return err

@@ -27,6 +27,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/alpn"
 	"github.com/fanout-io/fanout/internal/drain"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/halfopen"
 	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/internal/login"
@@ -59,13 +60,13 @@ type listeners struct{ fabric, socket, http net.Listener }
 func (a *Agent) listen() (listeners, error) {
 	var l listeners
 	var err error
-	if l.fabric, err = net.Listen("tcp", a.Config.Fabric.Listen); err != nil {
+	if l.fabric, err = a.Env.Listen("tcp", a.Config.Fabric.Listen); err != nil {
 		return l, fmt.Errorf("fabric.listen: %w", err)
 	}
-	if l.http, err = net.Listen("tcp", a.Config.HTTP.Listen); err != nil {
+	if l.http, err = a.Env.Listen("tcp", a.Config.HTTP.Listen); err != nil {
 		return l, errors.Join(fmt.Errorf("http.listen: %w", err), l.fabric.Close())
 	}
-	if l.socket, err = listenSocket(a.Config.Fabric); err != nil {
+	if l.socket, err = listenSocket(a.Env, a.Config.Fabric); err != nil {
 		return l, errors.Join(fmt.Errorf("fabric.socket: %w", err), l.fabric.Close(), l.http.Close())
 	}
 	return l, nil
@@ -73,7 +74,7 @@ func (a *Agent) listen() (listeners, error) {
 
 // listenSocket opens a socket that only the agent's user and members of a group can use. It replaces one that a killed
 // agent has left: since this agent has locked the data directory, no other one serves it.
-func listenSocket(f config.Fabric) (net.Listener, error) {
+func listenSocket(e *env.Env, f config.Fabric) (net.Listener, error) {
 	path := f.Socket
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, err
@@ -83,9 +84,12 @@ func listenSocket(f config.Fabric) (net.Listener, error) {
 			return nil, err
 		}
 	}
-	l, err := net.Listen("unix", path)
+	l, err := e.Listen("unix", path)
 	if err != nil {
 		return nil, err
+	}
+	if _, isFile := l.(*net.UnixListener); !isFile {
+		return l, nil
 	}
 	if err := local.ProtectSocket(f); err != nil {
 		return nil, errors.Join(err, l.Close())

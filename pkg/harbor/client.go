@@ -74,7 +74,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		conf.RootCAs = pool
 	}
-	c.http.Transport = redial.New(conf)
+	c.http.Transport = redial.New(nil, conf)
 	return c, nil
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/name"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -92,6 +93,8 @@ type Config struct {
 	UserAgent string
 	// Transport replaces the HTTP transport; CAFile and InsecureSkipVerify are ignored then.
 	Transport http.RoundTripper
+	// Env replaces the network of the machine in tests; nil: the real one.
+	Env *env.Env
 	// Logger; nil: no logs.
 	Logger *slog.Logger
 	// Rename returns the name of a repository in this registry; nil: the same name. All methods take the
@@ -122,6 +125,7 @@ type Client struct {
 	newProject    func(context.Context, string) (ProjectSettings, error)
 	mayWrite      func(string) (func(), bool)
 	auth          *authenticator
+	transport     http.RoundTripper
 	// fallbackLocks serialises changes of a fallback tag.
 	fallbackLocks keyedLock
 	// manners is how this registry accepts uploads.
@@ -172,7 +176,7 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		log: cfg.Logger, base: base, harbor: cfg.Type == TypeHarbor,
+		log: cfg.Logger, base: base, transport: inner, harbor: cfg.Type == TypeHarbor,
 		chunk:         or(cfg.ChunkBytes, DefaultChunkBytes),
 		commitTimeout: or(cfg.CommitTimeout, DefaultCommitTimeout),
 		rename:        cfg.Rename, newProject: cfg.NewProject, mayWrite: cfg.MayWrite,
@@ -192,6 +196,11 @@ func New(cfg Config) (*Client, error) {
 			stall:  or(cfg.StallTimeout, DefaultStallTimeout),
 		}}
 	return c, nil
+}
+
+// CloseIdleConnections closes the connections that no request uses. The client stays usable.
+func (c *Client) CloseIdleConnections() {
+	(&http.Client{Transport: c.transport}).CloseIdleConnections()
 }
 
 func or[T comparable](v, otherwise T) T {

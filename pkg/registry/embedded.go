@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/redial"
 	"github.com/fanout-io/fanout/pkg/registry/internal/embedded"
 )
@@ -49,6 +50,8 @@ type EmbeddedConfig struct {
 	Auth *EmbeddedAuth
 	// Logger; nil: no logs.
 	Logger *slog.Logger
+	// Env replaces the network of the machine in tests; nil: the real one.
+	Env *env.Env
 }
 
 // EmbeddedAuth decides who may use an Embedded registry. Clients of Embedded.Client need no login.
@@ -69,7 +72,10 @@ type EmbeddedAuth struct {
 // continue.
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
-type Embedded struct{ r *embedded.Registry }
+type Embedded struct {
+	r   *embedded.Registry
+	env *env.Env
+}
 
 // Collection is the result of one garbage collection.
 type Collection struct {
@@ -91,7 +97,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener,
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
-		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger,
+		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
 	}
 	if cfg.Auth != nil {
 		inner.Auth = (*embedded.Auth)(cfg.Auth)
@@ -103,7 +109,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Embedded{r}, nil
+	return &Embedded{r, inner.Env}, nil
 }
 
 // Addr returns the address of the listener.
@@ -113,15 +119,15 @@ func (e *Embedded) Addr() net.Addr { return e.r.Addr() }
 func (e *Embedded) URL() string { return e.r.URL() }
 
 // Client returns a client in this process, which may do everything without a login. It ignores the URL and the
-// Transport of cfg.
+// Env of cfg, and the Transport too unless the registry is open to everybody.
 func (e *Embedded) Client(cfg Config) (*Client, error) {
-	cfg.URL = e.URL()
+	cfg.URL, cfg.Env = e.URL(), e.env
 	if e.r.Open() {
 		return New(cfg)
 	}
 	_, addr, _ := strings.Cut(cfg.URL, "://")
 	cfg.URL = "http://" + addr // in memory there is no TLS
-	cfg.Transport = redial.New(nil, forBlobs, func(t *http.Transport) {
+	cfg.Transport = redial.New(nil, nil, forBlobs, func(t *http.Transport) {
 		t.Proxy = nil
 		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.r.Dial(ctx) }
 	})

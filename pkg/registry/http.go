@@ -50,7 +50,7 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 		}
 		conf.RootCAs = pool
 	}
-	return redial.New(conf, forBlobs), nil
+	return redial.New(cfg.Env, conf, forBlobs), nil
 }
 
 // forBlobs sets up connections for many large requests at once.

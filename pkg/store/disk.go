@@ -10,7 +10,10 @@ import (
 )
 
 // disk performs all file operations. Each one has a label, so that a test can make exactly that one fail.
-type disk struct{ fault func(op string) error }
+type disk struct {
+	fault  func(op string) error
+	noSync bool
+}
 
 func (d disk) check(op string) error {
 	if d.fault == nil {
@@ -59,7 +62,7 @@ func (d disk) readDir(op, path string) ([]os.DirEntry, error) {
 }
 
 func (d disk) syncDir(op, path string) error {
-	if err := d.check(op); err != nil {
+	if err := d.check(op); err != nil || d.noSync {
 		return err
 	}
 	f, err := os.Open(path)
@@ -115,7 +118,7 @@ func (f *file) truncate(size int64) error {
 }
 
 func (f *file) sync() error {
-	if err := f.d.check(f.op + ".sync"); err != nil {
+	if err := f.d.check(f.op + ".sync"); err != nil || f.d.noSync {
 		return err
 	}
 	return diskErr(f.f.Sync())

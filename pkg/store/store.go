@@ -49,6 +49,8 @@ type Config struct {
 	// Fault is for tests. It is called before each disk operation with its label, and an error replaces the
 	// operation. A failed write writes half of its data first.
 	Fault func(op string) error
+	// NoSync is for tests. It turns fsync off, so data survives a crash of the process, but not one of the machine.
+	NoSync bool
 
 	// boot replaces bootID in tests.
 	boot func() string
@@ -108,7 +110,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
 	}
-	s := &Store{dir: cfg.Dir, disk: disk{fault: cfg.Fault}}
+	s := &Store{dir: cfg.Dir, disk: disk{fault: cfg.Fault, noSync: cfg.NoSync}}
 	defer func() {
 		if err != nil {
 			s.closeDBs()
@@ -165,7 +167,8 @@ func (s *Store) openMeta() (lastBoot string, err error) {
 	if err := s.disk.check("meta.open"); err != nil {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
-	db, err := bolt.Open(path, 0o600, &bolt.Options{Timeout: lockTimeout, FreelistType: bolt.FreelistMapType})
+	db, err := bolt.Open(path, 0o600, &bolt.Options{
+		Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: s.disk.noSync, NoGrowSync: s.disk.noSync})
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",

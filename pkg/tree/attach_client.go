@@ -38,10 +38,10 @@ func (a *attachClient) run() {
 	cfg := &a.l.n.cfg
 	ctx := a.l.ctx
 	defer a.set(func() { a.group, a.foreignEpoch = "", "" })
-	refusals, away := backoff{limit: cfg.Timeouts.Backoff}, backoff{limit: cfg.Timeouts.Away}
+	refusals, away := a.l.n.backoff(cfg.Timeouts.Backoff), a.l.n.backoff(cfg.Timeouts.Away)
 	// At an older parent, two roots of a group with the same path replace each other's stream again and again:
 	// slow them down.
-	replaced := backoff{limit: cfg.Timeouts.Backoff}
+	replaced := a.l.n.backoff(cfg.Timeouts.Backoff)
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
 	a.patience = cfg.Timeouts.Call

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -110,6 +111,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer for metrics; nil: no metrics.
 	Registerer prometheus.Registerer
+	// Env replaces the network of raft, fsync and randomness in tests; nil: the real ones.
+	Env *env.Env
 }
 
 // Timeouts of a node. Zero values are the defaults.
@@ -250,6 +253,7 @@ func (c *Config) validate() error {
 	if c.SnapshotBytes <= 0 {
 		c.SnapshotBytes = DefaultSnapshotBytes
 	}
+	c.Env = c.Env.OrReal()
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -21,7 +21,7 @@ import (
 func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	pauses := backoff{limit: 2 * n.cfg.Timeouts.Stream}
+	pauses := n.backoff(2 * n.cfg.Timeouts.Stream)
 	for ctx.Err() == nil {
 		site, raftAddr := leader(r)
 		if site == "" || site == n.cfg.Site {

@@ -23,7 +23,7 @@ import (
 // of a majority. If one of these members answers, nothing is founded over them, and a member that doesn't
 // answer prevents the founding.
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
-	pauses := backoff{limit: 3 * n.cfg.Timeouts.Heartbeat}
+	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
 	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
 	led := time.Now() // when there was a root last, or may have been
 	for {

@@ -171,7 +171,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	if err := n.resetHalfBootstrap(stores); err != nil {
 		return err
 	}
-	listener, err := n.listenRaft(ctx)
+	listener, err := n.listenRaft()
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@ func (p *parentRoutes) advertised(site string) string {
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
 	defer stop()
-	pauses := backoff{limit: 20 * p.a.l.n.cfg.Timeouts.Probe}
+	pauses := p.a.l.n.backoff(20 * p.a.l.n.cfg.Timeouts.Probe)
 	var found map[string]string
 	for {
 		members := p.members.Load().GetMembers()

@@ -36,7 +36,7 @@ func (n *Node) Propose(ctx context.Context, actor string,
 	}
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	pauses := backoff{limit: maxRetryPause}
+	pauses := n.backoff(maxRetryPause)
 	for {
 		results, err := n.proposeOnce(ctx, actor, changes)
 		if !errors.Is(err, ErrNotRoot) {

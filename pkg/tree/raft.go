@@ -43,9 +43,9 @@ func (n *Node) openStores() (*raftStores, error) {
 	}
 	path := filepath.Join(dir, "raft.db")
 	bolt, err := raftboltdb.New(raftboltdb.Options{
-		Path: path,
+		Path: path, NoSync: n.cfg.Env.NoSync,
 		BoltOptions: &bbolt.Options{Timeout: 2 * time.Second, NoFreelistSync: true,
-			FreelistType: bbolt.FreelistMapType},
+			FreelistType: bbolt.FreelistMapType, NoSync: n.cfg.Env.NoSync, NoGrowSync: n.cfg.Env.NoSync},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("opening the raft log %s (does another agent use it?): %w", path, err)

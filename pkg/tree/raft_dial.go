@@ -50,7 +50,7 @@ func (n *Node) hello() *treev1.RaftHello {
 // deadline of ctx stays on the connection.
 func (n *Node) dialRaft(ctx context.Context, addr, site string,
 	hello *treev1.RaftHello) (_ net.Conn, err error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	conn, err := n.cfg.Env.Dial(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}

@@ -45,13 +45,13 @@ type raftListener struct {
 	wg    sync.WaitGroup
 }
 
-func (n *Node) listenRaft(ctx context.Context) (*raftListener, error) {
+func (n *Node) listenRaft() (*raftListener, error) {
 	l := &raftListener{
 		n: n, channels: make(chan net.Conn), closed: make(chan struct{}),
 		handshakes: halfopen.NewSet(maxHandshakes), conns: map[net.Conn]struct{}{},
 	}
 	if n.cfg.RaftListen != "" {
-		ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", n.cfg.RaftListen)
+		ln, err := n.cfg.Env.Listen("tcp", n.cfg.RaftListen)
 		if err != nil {
 			return nil, fmt.Errorf("raft.listen: %w", err)
 		}
@@ -66,7 +66,7 @@ func (l *raftListener) serve() {
 	if l.ln == nil {
 		return
 	}
-	pauses := backoff{limit: time.Second}
+	pauses := l.n.backoff(time.Second)
 	for {
 		conn, err := l.ln.Accept()
 		if errors.Is(err, net.ErrClosed) {

@@ -28,7 +28,7 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	defer stop()
 	rekeyed, stopRekeyed := n.trust.rekeyed.Watch()
 	defer stopRekeyed()
-	pauses := backoff{limit: n.cfg.Timeouts.Newest / 2}
+	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
 	checked, left := uint64(0), false // left: not all up to checked could be replaced
 	var again <-chan time.Time        // when those are asked for again
 	for {

@@ -2,9 +2,9 @@ package tree
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
@@ -14,12 +14,15 @@ func pause(ctx context.Context, d time.Duration) bool { return wait.For(ctx, d) 
 // backoff grows from a fiftieth of its limit to the limit, with jitter so that a thousand children don't
 // return at the same time.
 type backoff struct {
+	env         *env.Env
 	limit, next time.Duration
 }
+
+func (n *Node) backoff(limit time.Duration) backoff { return backoff{env: n.cfg.Env, limit: limit} }
 
 func (b *backoff) reset() { b.next = 0 }
 
 func (b *backoff) step() time.Duration {
 	b.next = min(max(2*b.next, b.limit/50), b.limit)
-	return b.next/2 + rand.N(b.next/2+1)
+	return b.env.Between(b.next/2, b.next)
 }

@@ -20,7 +20,7 @@ import (
 func (n *Node) Sync(ctx context.Context) error {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	pauses := backoff{limit: maxRetryPause}
+	pauses := n.backoff(maxRetryPause)
 	for {
 		index, err := n.syncOnce(ctx)
 		if err == nil {

@@ -248,7 +248,7 @@ func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
 	if cfg.ServeTunnel == nil {
 		return
 	}
-	pauses := backoff{limit: cfg.Timeouts.Backoff}
+	pauses := a.l.n.backoff(cfg.Timeouts.Backoff)
 	for h.ctx.Err() == nil {
 		stood, err := a.tunnel(h.ctx, addr, attached)
 		if h.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {

@@ -66,7 +66,7 @@ func (s *Server) setAccess(
 	for tries := 0; ; tries++ {
 		_, err := s.Parts.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Parts.Node.Catalog().Access(), next)...)
 		switch {
-		case errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(tries)):
+		case errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)):
 			continue
 		case errors.Is(err, catalog.ErrUnchanged):
 		case err != nil:

@@ -81,7 +81,7 @@ func (s *Server) SettleConflict(
 	if err != nil {
 		return nil, err
 	}
-	return retryChanged(ctx, ref, func() (*adminv1.SettleConflictResponse, error) {
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
 		if err := s.root().Sync(ctx); err != nil {
 			return nil, err
 		}

@@ -47,7 +47,7 @@ func (s *Server) setPolicies(
 			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}
 		err = s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
-		if errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(tries)) {
+		if errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)) {
 			continue // another call changed them meanwhile: both changes count
 		}
 		if err != nil {

@@ -87,7 +87,7 @@ func (s *Server) startRollout(
 		}
 		resp.Rollout = promotion.Planned(s.Parts.Node.Catalog(), start.Rollout, actor)
 		plans.Preview(ctx, resp, actor)
-		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Parts.Config.Rollouts, p)...)
+		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Parts.Env, s.Parts.Config.Rollouts, p)...)
 		return resp, nil
 	}
 	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)

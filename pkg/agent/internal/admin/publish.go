@@ -89,7 +89,7 @@ func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, actor string)
 	if s.Parts.Registry == nil {
 		return nil, errNothingNew
 	}
-	got, err := keeper.WhileChanged(ctx, s.Parts.Node.DiskTrouble, func() (*catalogv1.Record,
+	got, err := keeper.WhileChanged(ctx, s.Parts.Env, s.Parts.Node.DiskTrouble, func() (*catalogv1.Record,
 		error) {
 		return s.publishOnce(ctx, ref, actor)
 	})

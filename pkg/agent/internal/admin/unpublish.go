@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
@@ -27,9 +28,9 @@ import (
 )
 
 // retryChanged repeats an attempt while the ref changes during it.
-func retryChanged[T any](ctx context.Context, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
+func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
 	for tries := range local.ChangeTries {
-		if tries > 0 && !work.Sleep(ctx, keeper.ChangedWait(tries)) {
+		if tries > 0 && !work.Sleep(ctx, keeper.ChangedWait(e, tries)) {
 			return nil, ctx.Err()
 		}
 		if res, err := attempt(); !errors.Is(err, causes.ErrChanged) {
@@ -52,7 +53,7 @@ func (s *Server) unpublish(
 		return nil, err
 	}
 	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	return retryChanged(ctx, ref, func() (*adminv1.UnpublishResponse, error) {
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UnpublishResponse, error) {
 		rec, err := s.Parts.Overview.Named(ref)
 		if err != nil {
 			return nil, err
@@ -83,7 +84,7 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 	if err != nil {
 		return nil, err
 	}
-	return retryChanged(ctx, ref, func() (*adminv1.UndoResponse, error) {
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UndoResponse, error) {
 		rec, ok := s.Parts.Node.Catalog().Get(ref)
 		if !ok {
 			return nil, status.Errorf(codes.NotFound,

@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"log/slog"
-	"math/rand/v2"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
 
@@ -49,6 +49,7 @@ type scrubber struct {
 	load  func() (ScrubState, error)
 	save  func(ScrubState) error
 	log   *slog.Logger
+	env   *env.Env
 
 	state ScrubState
 	saved time.Time
@@ -79,7 +80,7 @@ func (s *scrubber) run(ctx context.Context) {
 	}
 	if s.state.Ends.IsZero() {
 		// So that sites that were installed together do not check the same content at the same time.
-		if !work.Sleep(ctx, rand.N(s.interval/100+1)) {
+		if !work.Sleep(ctx, s.env.Between(0, s.interval/100)) {
 			return
 		}
 		s.state = ScrubState{Ends: time.Now().Add(s.interval)}

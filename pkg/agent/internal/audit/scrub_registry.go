@@ -38,7 +38,7 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	}
 	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Counts.Scrub}
 	s := &scrubber{
-		interval: x.Config.Scrub.Interval, list: x.ScrubList, check: w.Check, log: x.Logger,
+		interval: x.Config.Scrub.Interval, list: x.ScrubList, check: w.Check, log: x.Logger, env: x.Env,
 		load: func() (st ScrubState, err error) { return st, x.ReadValue(ScrubKey, &st) },
 		save: func(st ScrubState) error { return x.WriteValue(ScrubKey, st) },
 	}

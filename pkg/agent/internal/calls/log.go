@@ -18,6 +18,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 const (
@@ -58,6 +60,7 @@ type Call struct {
 type Log struct {
 	dir    string
 	logger *slog.Logger
+	noSync bool
 
 	mu   sync.Mutex
 	file *os.File
@@ -66,8 +69,8 @@ type Log struct {
 }
 
 // Open opens the log in a directory, or creates it.
-func Open(dir string, logger *slog.Logger) (*Log, error) {
-	l := &Log{dir: dir, logger: logger, next: 1}
+func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
+	l := &Log{dir: dir, logger: logger, noSync: e.OrReal().NoSync, next: 1}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
@@ -166,6 +169,9 @@ func (l *Log) append(line []byte) error {
 	}
 	n, err := l.file.Write(line)
 	l.size += int64(n)
+	if l.noSync {
+		return err
+	}
 	return errors.Join(err, l.file.Sync())
 }
 

@@ -12,7 +12,7 @@ import (
 
 func open(t *testing.T, dir string) *Log {
 	t.Helper()
-	l, err := Open(dir, slog.New(slog.DiscardHandler))
+	l, err := Open(nil, dir, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -146,7 +146,7 @@ func (d *Doctor) checkDisk() Check {
 	if err := d.Node.DiskTrouble(); err != nil {
 		return Fail(name, "the raft log can't be written: "+d.Summarize(err), "free space on the disk of "+dir)
 	}
-	left, known := local.FreeSpace(dir)
+	left, known := local.FreeSpace(d.Env, dir)
 	if !known {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}

@@ -28,11 +28,11 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 	}
 	fabric, raft := d.Config.Fabric.Advertise, d.Config.Raft.Advertise
 	own("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
-	own("raft.advertise", raft, func(ctx context.Context) error { return dial(ctx, raft) })
+	own("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
 	for _, s := range d.Node.Servers() {
 		if s.Site != d.Config.Site { // without them nothing is decided
 			ports = append(ports, port{"raft port of " + s.Site, d.FixUnreachable(s.Site), Fail,
-				func(ctx context.Context) error { return dial(ctx, s.Addr) }})
+				func(ctx context.Context) error { return d.dial(ctx, s.Addr) }})
 		}
 	}
 	return inParallel(len(ports), func(i int) Check {
@@ -51,11 +51,8 @@ func wildcard(addr string) bool {
 }
 
 // dial opens a connection to an address, and closes it.
-func dial(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
-	defer cancel()
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", addr)
+func (d *Doctor) dial(ctx context.Context, addr string) error {
+	conn, err := d.Env.DialWithin(doctorTimeout)(ctx, "tcp", addr)
 	if err != nil {
 		return err
 	}

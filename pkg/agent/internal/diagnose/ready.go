@@ -67,7 +67,7 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 	if largest > limit {
 		largest = d.Store.Spool().WindowRoom(largest)
 	}
-	left, known := local.FreeSpace(d.Config.DataDir)
+	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
 	}
@@ -88,7 +88,7 @@ func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
 		want += n.GetBytes()
 	}
 	dir := d.Config.Registry.Data
-	left, known := local.FreeSpace(dir)
+	left, known := local.FreeSpace(d.Env, dir)
 	if !known {
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}

@@ -121,7 +121,7 @@ func TestGuard(t *testing.T) {
 		{Role: "operator", Users: []string{"hugo"}, Groups: []string{"hq/gd/*"}},
 	}}
 	held := &tables{}
-	log, err := calls.Open(t.TempDir(), slog.New(slog.DiscardHandler))
+	log, err := calls.Open(nil, t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -41,7 +42,7 @@ type Counts struct {
 
 // Marker has the state of this registry's marker, and whether the registry is trusted.
 type Marker struct {
-	io sync.Mutex // held while the marker is read or put
+	io wait.Lock // held while the marker is read or put
 
 	mu       sync.Mutex
 	distrust Distrust
@@ -76,7 +77,9 @@ func counterOf(content []byte) uint64 {
 // CheckMarker compares the registry's marker with what this site knows. It returns true if it finds that the
 // registry was wiped or restored. Then a sweep begins, which reconciles everything again.
 func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
-	h.marker.io.Lock()
+	if err := h.marker.io.Lock(ctx); err != nil {
+		return false, err
+	}
 	defer h.marker.io.Unlock()
 	return h.compareMarker(ctx)
 }
@@ -197,7 +200,9 @@ func (h *History) KeepMarker(ctx context.Context) {
 
 // raiseMarker puts a marker with the next counter.
 func (h *History) raiseMarker(ctx context.Context) error {
-	h.marker.io.Lock()
+	if err := h.marker.io.Lock(ctx); err != nil {
+		return err
+	}
 	defer h.marker.io.Unlock()
 	// A new counter would hide that the registry was restored since the last check.
 	if _, err := h.compareMarker(ctx); err != nil {

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
@@ -23,12 +23,12 @@ const (
 )
 
 // ChangedWait returns the wait after an attempt that met ErrChanged, given how many failed before it.
-func ChangedWait(failures int) time.Duration {
+func ChangedWait(e *env.Env, failures int) time.Duration {
 	if failures < ChangedAtOnce {
 		return time.Millisecond
 	}
 	d := min(ChangedFirst<<min(failures-ChangedAtOnce, 10), changedMax)
-	return d/2 + rand.N(d/2+1)
+	return e.Between(d/2, d)
 }
 
 // reportChanging reports a ref as failed that keeps changing, with the reason if this site knows it.
@@ -44,7 +44,7 @@ func (k *Keeper) reportChanging(key work.Key, err error, failures int, wait time
 
 // WhileChanged calls try again, ever more rarely, as long as it returns ErrChanged. It ends with ctx, or with
 // ErrBehind if disk returns why the raft log can't be written.
-func WhileChanged[T any](ctx context.Context, disk func() error, try func() (T, error)) (T, error) {
+func WhileChanged[T any](ctx context.Context, e *env.Env, disk func() error, try func() (T, error)) (T, error) {
 	for failures := 0; ; failures++ {
 		got, err := try()
 		if !errors.Is(err, causes.ErrChanged) {
@@ -53,7 +53,7 @@ func WhileChanged[T any](ctx context.Context, disk func() error, try func() (T, 
 		if cause := disk(); cause != nil && failures+1 >= ChangedFailed {
 			return got, fmt.Errorf("%w: %w", causes.ErrBehind, cause)
 		}
-		if !work.Sleep(ctx, ChangedWait(failures)) {
+		if !work.Sleep(ctx, ChangedWait(e, failures)) {
 			return got, ctx.Err()
 		}
 	}

@@ -14,7 +14,7 @@ import (
 func TestChangedWait(t *testing.T) {
 	var all time.Duration
 	for n := range 40 {
-		wait := ChangedWait(n)
+		wait := ChangedWait(nil, n)
 		if n < ChangedAtOnce && wait > time.Millisecond || wait <= 0 || wait > changedMax {
 			t.Errorf("after %d failures: %v", n, wait)
 		}
@@ -30,7 +30,7 @@ func TestChangedWait(t *testing.T) {
 func TestWhileChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tries, sound := 0, func() error { return nil }
-		got, err := WhileChanged(t.Context(), sound, func() (int, error) {
+		got, err := WhileChanged(t.Context(), nil, sound, func() (int, error) {
 			if tries++; tries < 20 {
 				return 0, causes.ErrChanged
 			}
@@ -41,14 +41,14 @@ func TestWhileChanged(t *testing.T) {
 		}
 		full := func() error { return syscall.ENOSPC }
 		tries = 0
-		_, err = WhileChanged(t.Context(), full, func() (int, error) { tries++; return 0, causes.ErrChanged })
+		_, err = WhileChanged(t.Context(), nil, full, func() (int, error) { tries++; return 0, causes.ErrChanged })
 		if !errors.Is(err, causes.ErrBehind) || !errors.Is(err, syscall.ENOSPC) || tries != ChangedFailed {
 			t.Errorf("after %d tries: %v", tries, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		tries = 0
-		if _, err = WhileChanged(ctx, sound, func() (int, error) { tries++; return 0, causes.ErrChanged }); err == nil || tries > 50 {
+		if _, err = WhileChanged(ctx, nil, sound, func() (int, error) { tries++; return 0, causes.ErrChanged }); err == nil || tries > 50 {
 			t.Errorf("%d tries in a minute: %v", tries, err)
 		}
 	})

@@ -61,7 +61,7 @@ func (k *Keeper) withFreeSpace(err error) error {
 	if k.Embedded == nil || !errors.As(err, &re) || re.Status < 500 {
 		return err
 	}
-	left, ok := local.FreeSpace(k.Config.Registry.Data)
+	left, ok := local.FreeSpace(k.Env, k.Config.Registry.Data)
 	if !ok {
 		return err
 	}

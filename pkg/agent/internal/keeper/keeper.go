@@ -6,8 +6,7 @@
 package keeper
 
 import (
-	"sync"
-
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
@@ -29,14 +28,14 @@ type Keeper struct {
 	Sweeper         *sweeper
 	RecheckRegistry work.Nudge // the registry may not answer: check it now
 
-	searchingMissing *sync.Mutex // one search for missing repositories at a time
+	searchingMissing *wait.Lock // one search for missing repositories at a time
 	webhooks         *webhooks
 	warned           *warnings
 }
 
 // New completes a keeper whose other parts are given.
 func New(k Keeper) *Keeper {
-	k.searchingMissing, k.RecheckRegistry, k.webhooks, k.warned = new(sync.Mutex), work.NewNudge(), new(webhooks), newWarnings()
+	k.searchingMissing, k.RecheckRegistry, k.webhooks, k.warned = new(wait.Lock), work.NewNudge(), new(webhooks), newWarnings()
 	k.Sweeper = NewSweeper(&k)
 	return &k
 }

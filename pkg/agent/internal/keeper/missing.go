@@ -50,7 +50,9 @@ func (k *Keeper) FollowMissing(ctx context.Context) {
 // SearchMissing finds out which of the repositories that this site needs are missing. Refs that failed for
 // one that exists now are retried at once.
 func (k *Keeper) SearchMissing(ctx context.Context) {
-	k.searchingMissing.Lock()
+	if k.searchingMissing.Lock(ctx) != nil {
+		return
+	}
 	defer k.searchingMissing.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()

@@ -2,7 +2,6 @@ package keeper
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -44,7 +43,7 @@ func (k *Keeper) CheckRegistry(ctx context.Context) {
 		if err != nil {
 			wait = checkAgain
 		}
-		if _, alive := k.RecheckRegistry.Wait(ctx, checkAgain/2, wait/2+rand.N(wait/2)); !alive {
+		if _, alive := k.RecheckRegistry.Wait(ctx, checkAgain/2, k.Env.Between(wait/2, wait)); !alive {
 			return
 		}
 	}

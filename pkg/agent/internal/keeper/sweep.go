@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,7 +38,7 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 			}
 			err = s.Sweep(ctx, urgent)
 			wait := k.Config.Sweep.Interval
-			wait = wait - wait/10 + rand.N(wait/5+1)
+			wait = k.Env.Between(wait-wait/10, wait+wait/10)
 			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
 			k.Counts.Sweep.Observe(time.Since(began).Seconds())
 			if err == nil || UnreadOf(err) != nil {
@@ -58,7 +57,7 @@ func (k *Keeper) SweepForever(ctx context.Context) {
 		wait := time.Until(next)
 		unread := UnreadOf(err)
 		if err != nil {
-			wait = max(min(wait, work.Delay(failures, work.BackoffMax, 0)), registry.RetryAfter(err))
+			wait = max(min(wait, work.Delay(k.Env, failures, work.BackoffMax, 0)), registry.RetryAfter(err))
 			if unread == nil {
 				next = time.Now().Add(wait)
 			}

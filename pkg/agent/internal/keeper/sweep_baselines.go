@@ -139,7 +139,7 @@ func (k *Keeper) firstBaseline(ctx context.Context) bool {
 		case <-ctx.Done():
 			return false
 		case <-changed:
-		case <-time.After(work.Delay(failures, work.BackoffMax, 0)):
+		case <-time.After(work.Delay(k.Env, failures, work.BackoffMax, 0)):
 		}
 	}
 	return ctx.Err() == nil

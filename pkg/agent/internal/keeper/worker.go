@@ -15,11 +15,7 @@ import (
 
 // Work takes keys from the queue until ctx ends. The site must have its catalog.
 func (k *Keeper) Work(ctx context.Context) {
-	for {
-		key, ok := k.Queue.Next(ctx)
-		if !ok {
-			return
-		}
+	k.Queue.Serve(ctx, work.Workers, func(key work.Key) {
 		err := k.handle(ctx, key)
 		if ctx.Err() != nil {
 			k.Queue.Done(key, 0)
@@ -30,7 +26,7 @@ func (k *Keeper) Work(ctx context.Context) {
 		} else {
 			k.Queue.Done(key, wait)
 		}
-	}
+	})
 }
 
 // retryAfter reports the outcome of an attempt and returns the wait before the next one; 0: none is needed.
@@ -43,15 +39,15 @@ func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm b
 	case errors.Is(err, registry.ErrShadow): // the repository was given back during the attempt: see FollowCatalog
 		return 0, false
 	case errors.Is(err, causes.ErrChanged):
-		wait = ChangedWait(failures)
+		wait = ChangedWait(k.Env, failures)
 		k.reportChanging(key, err, failures+1, wait)
 		return wait, false
 	case errors.As(err, new(deliver.StandbyError)):
 		k.Logger.Debug("another member works on a ref", "ref", key.Repository+":"+key.Tag, "reason", err)
-		return work.Delay(failures, standbyPoll, 0), false
+		return work.Delay(k.Env, failures, standbyPoll, 0), false
 	}
 	asked := registry.RetryAfter(err)
-	wait = work.Delay(failures, maxDelay(err), asked)
+	wait = work.Delay(k.Env, failures, maxDelay(err), asked)
 	k.reportFailure(key, err, failures+1, wait)
 	return wait, asked > 0
 }

@@ -26,7 +26,7 @@ func Check(cfg *config.Config) error {
 	id, identityErr := LoadIdentity(cfg, nil)
 	_, certErr := LoadHTTPCert(cfg)
 	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
-	_, loginErr := LoadLogin(cfg)
+	_, loginErr := LoadLogin(nil, cfg)
 	_, trustErr := LoadTrust(cfg, slog.New(slog.DiscardHandler))
 	_, initialErr := LoadInitialAccess(cfg)
 	return errors.Join(identityErr, certErr, accessErr, loginErr, trustErr, initialErr, checkPaths(cfg),

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 const (
@@ -19,8 +21,8 @@ const (
 const MinFreeSpace = 256 << 20
 
 // FreeSpace returns the free bytes on the disk of a folder; false: they are not known.
-func FreeSpace(dir string) (int64, bool) {
-	free, _, ok := diskSpace(dir)
+func FreeSpace(e *env.Env, dir string) (int64, bool) {
+	free, _, ok := e.DiskSpace(dir)
 	return free, ok
 }
 
@@ -32,8 +34,8 @@ type Disks struct {
 }
 
 // DiskOf measures the disk of a folder for the report; nil: its size is not known.
-func DiskOf(dir string) *treev1.Disk {
-	free, total, ok := diskSpace(dir)
+func DiskOf(e *env.Env, dir string) *treev1.Disk {
+	free, total, ok := e.DiskSpace(dir)
 	if !ok {
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -11,13 +12,13 @@ import (
 
 // LoadLogin returns the issuer where people log in; nil: none is configured. It reads files, and asks the issuer
 // nothing.
-func LoadLogin(cfg *config.Config) (*login.Provider, error) {
+func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
 	o := cfg.OIDC
 	if !o.Enabled() {
 		return nil, nil
 	}
 	c := login.Config{Issuer: o.Issuer, ClientID: o.ClientID, CAFile: o.CAFile, UsernameClaim: o.UsernameClaim,
-		TeamsClaim: o.TeamsClaim}
+		TeamsClaim: o.TeamsClaim, Env: e}
 	if o.ClientSecretFile != "" {
 		secret, err := bounded.ReadFile(o.ClientSecretFile)
 		if err != nil {

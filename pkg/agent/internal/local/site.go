@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
@@ -37,6 +38,7 @@ type Site struct {
 	Metrics *prometheus.Registry
 	Counts  *metrics.Counts
 	Tracer  *tracing.Tracer
+	Env     *env.Env
 
 	Store    naming.Store
 	Names    *naming.Names
@@ -81,7 +83,7 @@ func New(cfg *config.Config, version string, logger *slog.Logger, tracer *tracin
 	return &Site{
 		Explainer: &causes.Explainer{Config: cfg, Names: names, Missing: causes.NewMissing()},
 		Config:    cfg, Version: version, Names: names, Logger: logger, Tracer: tracer,
-		Metrics: prometheus.NewRegistry(), Counts: metrics.New(),
+		Metrics: prometheus.NewRegistry(), Counts: metrics.New(), Env: env.Real(),
 		Queue: work.NewQueue(), Progress: NewProgress(cfg.Site), Events: NewEvents(cfg.Site), Checks: newChecks(),
 		Kept:      kept{group: cfg.Group},
 		FirstSeen: firstSeen{refMap[seenRecord]{max: MaxPushes}}, Receipts: receipts{refMap[received]{max: maxReceipts}},

@@ -12,6 +12,8 @@ import (
 	"net/url"
 	"sync"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 // dialer connects to other agents: directly, or else through the proxy of the environment. That proxy is mostly meant
 // for registries or the internet, and may refuse agents, but it can be the only route. It is safe for concurrent use.
 type dialer struct {
-	// proxy returns the proxy for a request, as http.ProxyFromEnvironment does.
+	// proxy returns the proxy for a request. It may be nil.
 	proxy func(*http.Request) (*url.URL, error)
 	dial  func(ctx context.Context, network, addr string) (net.Conn, error)
 
@@ -41,14 +43,23 @@ type route struct {
 	directFailed time.Time // when a direct connection failed; zero if none did
 }
 
-func newDialer() *dialer {
-	direct := &net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // gRPC notices dead peers itself
-	return &dialer{proxy: http.ProxyFromEnvironment, dial: direct.DialContext, routes: map[string]route{}}
+func newDialer(e *env.Env) *dialer {
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := e.DialWithin(connectTimeout)(ctx, network, addr)
+		if tcp, ok := conn.(*net.TCPConn); ok {
+			_ = tcp.SetKeepAlive(false) // gRPC notices dead peers itself, and probes cost bytes on metered links
+		}
+		return conn, err
+	}
+	return &dialer{proxy: e.OrReal().Proxy, dial: dial, routes: map[string]route{}}
 }
 
 // connect connects to the fabric address of an agent. The proxy gets the host name, since only the proxy may be able to
 // resolve it.
 func (d *dialer) connect(ctx context.Context, addr string) (net.Conn, error) {
+	if d.proxy == nil {
+		return d.dial(ctx, "tcp", addr)
+	}
 	proxy, err := d.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
 	if err != nil {
 		return nil, fmt.Errorf("reading the proxy of the environment: %w", err)

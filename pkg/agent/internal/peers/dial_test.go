@@ -84,7 +84,7 @@ func TestDialer(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := &network{answers: map[string]func(context.Context, net.Conn) error{direct: tt.way, proxy: connects(t, tt.status)}}
-				d := newDialer()
+				d := newDialer(nil)
 				d.dial = n.dial
 				d.proxy = func(r *http.Request) (*url.URL, error) {
 					if tt.none {
@@ -137,7 +137,7 @@ func TestDialer(t *testing.T) {
 func TestDialer_HangingProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &network{answers: map[string]func(context.Context, net.Conn) error{"proxy:80": func(context.Context, net.Conn) error { return nil }}}
-		d := newDialer()
+		d := newDialer(nil)
 		d.dial = n.dial
 		d.proxy = func(*http.Request) (*url.URL, error) { return url.Parse("http://proxy") }
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)

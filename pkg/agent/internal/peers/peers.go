@@ -17,6 +17,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/callerr"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -63,8 +64,9 @@ type peer struct {
 	lastUse uint64 // by Peers.uses
 }
 
-func NewPeers(id *identity.Source, group string) *Peers {
-	return &Peers{identity: id, group: group, Dialer: newDialer(), conns: map[peerKey]*peer{}}
+// NewPeers returns connections for a site of a group. id is nil without TLS.
+func NewPeers(e *env.Env, id *identity.Source, group string) *Peers {
+	return &Peers{identity: id, group: group, Dialer: newDialer(e), conns: map[peerKey]*peer{}}
 }
 
 // Conn returns the connection to an address for control messages.

@@ -24,17 +24,13 @@ func (p *Publisher) ExpectChange(k work.Key, n Announcement, wait time.Duration)
 
 // CheckAnnounced checks announced changes until ctx ends.
 func (p *Publisher) CheckAnnounced(ctx context.Context) {
-	for {
-		k, ok := p.Announced.Due.Next(ctx)
-		if !ok {
-			return
-		}
+	p.Announced.Due.Serve(ctx, Checkers, func(k work.Key) {
 		again := p.CheckChange(ctx, k)
 		p.Announced.Due.Done(k, 0)
 		if again > 0 {
 			p.Announced.Due.Later(k, again)
 		}
-	}
+	})
 }
 
 // CheckChange asks the registry once whether it shows an announced change. It returns the wait before the

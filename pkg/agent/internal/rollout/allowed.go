@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -23,18 +24,18 @@ func (e notAsked) Error() string { return string(e) }
 // allowedTransport sends requests to allowed origins only, redirected ones too; nil allows all. It logs in where the
 // configuration has a login.
 type allowedTransport struct {
+	env     *env.Env
 	allowed []string
 	logins  []config.CheckLogin
-	http.RoundTripper
 }
 
 // RoundTrip implements http.RoundTripper.
 func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if t.allowed == nil || origin.Allows(t.allowed, req.URL) {
 		if l := loginFor(t.logins, req); l != nil {
-			return roundTripWith(l, req)
+			return roundTripWith(t.env, l, req)
 		}
-		return t.RoundTripper.RoundTrip(req)
+		return newCheckTransport(t.env).RoundTrip(req)
 	}
 	text := origin.Text(req.URL) + " is not in rollouts.checks of headquarters' configuration"
 	if req.Response != nil {

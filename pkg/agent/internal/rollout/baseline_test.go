@@ -47,17 +47,17 @@ func TestMeasureBaseline(t *testing.T) {
 		measure, compare := baselineGates(s.URL+c.path, c.condition)
 		_, other := baselineGates(s.URL+"/other", "result.x == baseline.x")
 		p := &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "a", Before: []*catalogv1.Gate{measure}}, {Name: "b", After: []*catalogv1.Gate{approval(), compare, other}}}}
-		answer, detail := measureBaseline(t.Context(), newMeasureClient([]string{s.URL}), p, measure.GetCheck(), checkAttempt)
+		answer, detail := measureBaseline(t.Context(), newMeasureClient(nil, []string{s.URL}), p, measure.GetCheck(), checkAttempt)
 		if !strings.HasPrefix(detail, c.want) || string(answer.GetDocument()) != c.kept || (answer == nil) != (c.kept == "") {
 			t.Errorf("%s: %s, and %s is kept; want %s, %s", c.condition, detail, answer.GetDocument(), c.want, c.kept)
 		}
-		warnings := strings.Join(TryChecks(t.Context(), config.Rollouts{Checks: []string{s.URL}}, &catalogv1.Plan{Waves: p.GetWaves()[:1]}), "\n")
+		warnings := strings.Join(TryChecks(t.Context(), nil, config.Rollouts{Checks: []string{s.URL}}, &catalogv1.Plan{Waves: p.GetWaves()[:1]}), "\n")
 		if warnings != "" {
 			t.Errorf("%s: the gate that measures is tried, too: %s", c.condition, warnings)
 		}
 		other.GetCheck().Url = s.URL + "/health"
 		other.GetCheck().SuccessCondition = "result.errors >= baseline.errors"
-		warnings = strings.Join(TryChecks(t.Context(), config.Rollouts{Checks: []string{s.URL}}, p), "\n")
+		warnings = strings.Join(TryChecks(t.Context(), nil, config.Rollouts{Checks: []string{s.URL}}, p), "\n")
 		if c.kept == "" && !strings.Contains(warnings, "the gate of wave b can't judge "+s.URL+c.path+" now: "+c.want) || c.kept != "" && warnings != "" {
 			t.Errorf("%s: before the start: %q", c.condition, warnings)
 		}

@@ -109,7 +109,7 @@ func TestChats(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			list, err := newNotifiers([]config.Notify{entry}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+			list, err := newNotifiers(nil, []config.Notify{entry}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -263,7 +263,7 @@ func TestChats_Rate(t *testing.T) {
 func TestDeadConnection(t *testing.T) {
 	t.Parallel()
 	s := redialtest.New(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	client := newCheckClient(nil)
+	client := newCheckClient(nil, nil)
 	client.Transport.(*allowedTransport).RoundTripper.(*http.Transport).TLSClientConfig = s.Client().Transport.(*http.Transport).TLSClientConfig
 	for range 2 {
 		if passed, detail := ask(t.Context(), client, s.URL, 20*time.Second); !passed {

@@ -16,6 +16,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -38,8 +39,8 @@ const (
 
 // newCheckClient returns the HTTP client for checks. It asks only allowed addresses, and follows no redirect to
 // another scheme, so that a plan with https is never checked over http.
-func newCheckClient(allowed []string, logins ...config.CheckLogin) *http.Client {
-	return &http.Client{Transport: &allowedTransport{allowed, logins, newCheckTransport()}, CheckRedirect: func(req *http.Request, via []*http.Request) error {
+func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
+	return &http.Client{Transport: &allowedTransport{e, allowed, logins}, CheckRedirect: func(req *http.Request, via []*http.Request) error {
 		switch {
 		case req.URL.Scheme != via[0].URL.Scheme:
 			return notAsked(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
@@ -52,8 +53,8 @@ func newCheckClient(allowed []string, logins ...config.CheckLogin) *http.Client 
 
 // newMeasureClient returns the HTTP client for checks whose answers are judged. People see a part of the answers, so it
 // asks only addresses that the configuration lists.
-func newMeasureClient(allowed []string, logins ...config.CheckLogin) *http.Client {
-	return newCheckClient(append([]string{}, allowed...), logins...)
+func newMeasureClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
+	return newCheckClient(e, append([]string{}, allowed...), logins...)
 }
 
 // gateKey identifies a gate of a rollout.

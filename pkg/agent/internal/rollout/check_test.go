@@ -50,7 +50,7 @@ func TestAsk(t *testing.T) {
 		"http://" + talks(t, "secret\r\n"):   "the answer is not valid HTTP",
 		"http://" + talks(t, "HTTP/1.1 x\r"): "the answer is not valid HTTP",
 	} {
-		passed, detail := ask(t.Context(), newCheckClient(nil), address, checkAttempt)
+		passed, detail := ask(t.Context(), newCheckClient(nil, nil), address, checkAttempt)
 		if passed != (want == "status 200") || !strings.Contains(detail, want) || strings.HasPrefix(want, "status") && detail != want {
 			t.Errorf("%s: %v %q, want %s", address, passed, detail, want)
 		}
@@ -94,7 +94,7 @@ func TestAsk_Allowed(t *testing.T) {
 		{open.URL + "/elsewhere", "redirected, but " + closed.URL + " is not in rollouts.checks of headquarters' configuration"},
 		{closed.URL + "/", closed.URL + " is not in rollouts.checks of headquarters' configuration"},
 	} {
-		passed, detail := ask(t.Context(), newCheckClient([]string{open.URL}), c.address, checkAttempt)
+		passed, detail := ask(t.Context(), newCheckClient(nil, []string{open.URL}), c.address, checkAttempt)
 		if passed != (detail == "status 200") || detail != c.detail {
 			t.Errorf("%s: %v %q", c.address, passed, detail)
 		}
@@ -128,7 +128,7 @@ func TestAsk_Login(t *testing.T) {
 	}
 	ca := write("ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.Certificate().Raw})))
 	token := write("token", "first\n")
-	client := newCheckClient([]string{a.URL, b.URL}, config.CheckLogin{URL: a.URL, TokenFile: token, CAFile: ca},
+	client := newCheckClient(nil, []string{a.URL, b.URL}, config.CheckLogin{URL: a.URL, TokenFile: token, CAFile: ca},
 		config.CheckLogin{URL: b.URL, Username: "fanout", PasswordFile: write("password", "pw\n"), CAFile: ca})
 	const basic = "Basic ZmFub3V0OnB3" // fanout:pw
 	for _, c := range []struct {

@@ -4,18 +4,20 @@ import (
 	"crypto/tls"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // newCheckTransport returns a transport for one request after the other, minutes apart.
-func newCheckTransport() *http.Transport {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.DisableKeepAlives = true
+func newCheckTransport(e *env.Env) *http.Transport {
+	t := e.Transport()
+	t.DialContext, t.DisableKeepAlives = e.DialWithin(30*time.Second), true
 	return t
 }
 
@@ -30,8 +32,8 @@ func loginFor(list []config.CheckLogin, req *http.Request) *config.CheckLogin {
 }
 
 // roundTripWith sends a request with a login. The files are read each time, since secrets and authorities are renewed.
-func roundTripWith(l *config.CheckLogin, req *http.Request) (*http.Response, error) {
-	t := newCheckTransport()
+func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.Response, error) {
+	t := newCheckTransport(e)
 	if l.CAFile != "" {
 		pool, err := capool.Read(l.CAFile)
 		if err != nil {

@@ -108,7 +108,7 @@ func TestMeasure_Prometheus(t *testing.T) {
 		{"erors", "result[0] < 1", "", "no answer: status 400: the query is not valid"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + "/prefix/", Query: c.query, SuccessCondition: c.success, FailureCondition: c.failure}
-		answer, detail := measure(t.Context(), newMeasureClient([]string{s.URL}), r, check, checkAttempt)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), r, check, checkAttempt)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -132,7 +132,7 @@ func TestTryChecks(t *testing.T) {
 		{Name: "b", After: []*catalogv1.Gate{gate("erors", "result[0] < 1"), gate("errors", "result[0] < 0"), gate("errors", "result < 1")}},
 		{Name: "c", After: []*catalogv1.Gate{gate("none", "result[0] <= baseline[0] * 1.1"), gate("errors", "result[1] < 1"), gate("errors", "result[0] < baseline[0]")}},
 	}}
-	got := TryChecks(t.Context(), config.Rollouts{Checks: []string{s.URL}}, p)
+	got := TryChecks(t.Context(), nil, config.Rollouts{Checks: []string{s.URL}}, p)
 	want := []string{"a: status 400: the query is not valid", "b: the condition does not fit the answer", "c: the condition names more values than there are",
 		"c: the query returned no value; if that means 0, end it with: or vector(0)"}
 	for i := range max(len(got), len(want)) {
@@ -173,7 +173,7 @@ func TestMeasure_HTTP(t *testing.T) {
 		{"/", "result.ok", "no answer: status 503"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + c.path, SuccessCondition: c.condition}
-		answer, detail := measure(t.Context(), newMeasureClient([]string{s.URL}), nil, check, checkAttempt)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, checkAttempt)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -184,7 +184,7 @@ func TestMeasure_HTTP(t *testing.T) {
 	}
 	check := &catalogv1.Check{Url: s.URL + "/health", SuccessCondition: "result.ok"}
 	for _, allowed := range [][]string{nil, {}, {"http://metrics.example.com"}} {
-		if answer, detail := measure(t.Context(), newMeasureClient(allowed), nil, check, checkAttempt); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
+		if answer, detail := measure(t.Context(), newMeasureClient(nil, allowed), nil, check, checkAttempt); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
 			t.Errorf("with the list %v: %v, %s", allowed, answer, detail)
 		}
 	}

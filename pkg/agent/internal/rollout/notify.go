@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -69,6 +70,7 @@ type notice struct {
 // until it is too old. It is safe for concurrent use.
 type notifier struct {
 	to     config.Notify
+	env    *env.Env
 	secret func() (string, error) // empty: requests are not signed
 	Client *http.Client
 	Logger *slog.Logger
@@ -83,7 +85,7 @@ type notifier struct {
 	wake  chan struct{}
 }
 
-func newNotifiers(list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
+func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
 	count := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fanout_notifications_total", Help: "Notifications about rollouts, by outcome: sent, again (to be retried), dropped.",
 	}, []string{"outcome"})
@@ -96,7 +98,7 @@ func newNotifiers(list []config.Notify, logger *slog.Logger, r prometheus.Regist
 	var out []*notifier
 	for _, n := range list {
 		out = append(out, &notifier{
-			to: n, Client: newCheckClient(nil), Logger: logger, Count: count,
+			to: n, env: e, Client: newCheckClient(e, nil), Logger: logger, Count: count,
 			wake: make(chan struct{}, 1),
 			secret: func() (string, error) {
 				if n.SecretFile == "" {
@@ -194,7 +196,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		wait := work.Delay(failures, noticeBackoffMax, 0)
+		wait := work.Delay(n.env, failures, noticeBackoffMax, 0)
 		failures++
 		if errors.As(err, new(refusal)) {
 			refusals++

@@ -58,7 +58,7 @@ func TestNotifier(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("key\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	list, err := newNotifiers([]config.Notify{{URL: server.URL, SecretFile: secret}},
+	list, err := newNotifiers(nil, []config.Notify{{URL: server.URL, SecretFile: secret}},
 		slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)

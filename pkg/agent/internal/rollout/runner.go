@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -67,6 +68,7 @@ type Config struct {
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
 	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
 
+	Env     *env.Env // reaches the addresses of checks and notifications
 	Values  Values
 	Events  Events
 	Logger  *slog.Logger
@@ -89,7 +91,7 @@ func New(c Config) (r *Runner, err error) {
 	if r.count, err = newRolloutCount(r.Metrics); err != nil {
 		return nil, err
 	}
-	if r.notifiers, err = newNotifiers(r.Notify, r.Logger, r.Metrics); err != nil {
+	if r.notifiers, err = newNotifiers(r.Env, r.Notify, r.Logger, r.Metrics); err != nil {
 		return nil, err
 	}
 	for _, n := range r.notifiers {
@@ -138,8 +140,9 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer receipts.wait()
 	checks := r.Rollouts
 	c := (&Controller{
-		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation, Client: newCheckClient(checks.Checks, checks.Logins...),
-		MeasureClient: newMeasureClient(checks.Checks, checks.Logins...), Logger: r.Logger,
+		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation,
+		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
+		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...), Logger: r.Logger,
 		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Propose(ctx, "fanout", c) },
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)

@@ -15,6 +15,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -28,10 +29,10 @@ const (
 // TryChecks asks once for all answers that the gates of a plan will judge, and returns a warning for each that can't be
 // judged: an error in a query would otherwise stop the rollout after its first wave, or roll it back. What the conditions
 // decide now says nothing about the release, and is left out.
-func TryChecks(ctx context.Context, c config.Rollouts, p *catalogv1.Plan) []string {
+func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.Plan) []string {
 	ctx, cancel := context.WithTimeout(ctx, tryLimit)
 	defer cancel()
-	client := newMeasureClient(c.Checks, c.Logins...)
+	client := newMeasureClient(e, c.Checks, c.Logins...)
 	var tried []*catalogv1.Check
 	var warnings []string
 	var mu sync.Mutex

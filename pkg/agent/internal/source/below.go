@@ -3,7 +3,6 @@ package source
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 
@@ -39,7 +38,7 @@ func (f *Finder) ChildrenWith(repository string) []transfer.Source {
 			out = append(out, transfer.Source{Site: t.Site, Addr: BelowScheme + t.Group, Upstream: true})
 		}
 	}
-	rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
+	f.Env.Rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	return out
 }
 

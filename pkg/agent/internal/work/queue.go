@@ -2,9 +2,12 @@ package work
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 // Workers is the number of refs that are processed at once. Most of them wait for content.
@@ -183,6 +186,24 @@ func (q *Queue) signal() {
 	}
 }
 
+// Serve calls handle for each key, in a goroutine of its own and for up to limit keys at once. An empty queue thus
+// costs no goroutines. handle must call Done or Postpone. Serve returns when ctx and all calls have ended.
+func (q *Queue) Serve(ctx context.Context, limit int64, handle func(Key)) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	free := semaphore.NewWeighted(limit)
+	for free.Acquire(ctx, 1) == nil {
+		k, ok := q.Next(ctx)
+		if !ok {
+			return
+		}
+		running.Go(func() {
+			defer free.Release(1)
+			handle(k)
+		})
+	}
+}
+
 // Next waits for a key, which the caller then has. Done or Postpone must follow.
 func (q *Queue) Next(ctx context.Context) (Key, bool) {
 	for {
@@ -277,14 +298,14 @@ func (q *Queue) Failures(k Key) int {
 // Delay returns the wait after some number of failures: doubled each time up to a limit, with jitter. It is always a
 // little more than what the registry asked for, since the failed request may not have been the last one of the
 // attempt.
-func Delay(failures int, atMost, atLeast time.Duration) time.Duration {
+func Delay(e *env.Env, failures int, atMost, atLeast time.Duration) time.Duration {
 	d := atMost
 	if failures < 10 {
 		d = min(backoffBase<<failures, atMost)
 	}
-	d = d/2 + rand.N(d/2+1)
+	d = e.Between(d/2, d)
 	if atLeast > 0 {
-		atLeast += atLeast/20 + rand.N(atLeast/20+1)
+		atLeast += e.Between(atLeast/20, atLeast/10)
 	}
 	return max(d, atLeast)
 }

@@ -172,11 +172,11 @@ func TestQueueHurryEndsWaitsThatNobodyAskedFor(t *testing.T) {
 
 func TestDelayGrowsWithinBounds(t *testing.T) {
 	for n := range 100 {
-		if d := Delay(n, BackoffMax, 0); d <= 0 || d > BackoffMax {
+		if d := Delay(nil, n, BackoffMax, 0); d <= 0 || d > BackoffMax {
 			t.Fatalf("%d failures: %s", n, d)
 		}
 	}
-	if d := Delay(0, BackoffMax, time.Hour); d <= time.Hour || d > 66*time.Minute {
+	if d := Delay(nil, 0, BackoffMax, time.Hour); d <= time.Hour || d > 66*time.Minute {
 		t.Errorf("a registry that asks for an hour gets %s", d)
 	}
 }

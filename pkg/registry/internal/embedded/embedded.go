@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync"
 	"time"
@@ -25,6 +26,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/fanout-io/fanout/internal/drain"
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 const shutdownTimeout = 5 * time.Second
@@ -46,6 +48,7 @@ type Config struct {
 	TLS     *tls.Config
 	Auth    *Auth
 	Logger  *slog.Logger
+	Env     *env.Env
 }
 
 // Registry is a distribution registry in this process. It has no referrers API, so the fallback tag is used.
@@ -98,7 +101,7 @@ func New(cfg Config) (*Registry, error) {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	if e.ln == nil {
-		if e.ln, err = net.Listen("tcp", cfg.Listen); err != nil {
+		if e.ln, err = cfg.Env.OrReal().Listen("tcp", cfg.Listen); err != nil {
 			return nil, fmt.Errorf("embedded registry: %w", err)
 		}
 	}
@@ -219,7 +222,24 @@ func (e *Registry) Run(ctx context.Context) error {
 	<-collected
 	stopHooks()
 	<-hooksDone
-	return errors.Join(err, app.Shutdown())
+	return errors.Join(err, app.Shutdown(), closeEvents(app))
+}
+
+// closeEvents ends the goroutine that distributes the events of an app. App.Shutdown leaves it running, and only an
+// unexported field refers to it.
+func closeEvents(app *handlers.App) error {
+	events := reflect.ValueOf(app).Elem().FieldByName("events")
+	if events.Kind() != reflect.Struct {
+		return nil
+	}
+	field := events.FieldByName("sink")
+	if !field.IsValid() {
+		return nil
+	}
+	if sink, ok := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(io.Closer); ok {
+		return sink.Close()
+	}
+	return nil
 }
 
 // listener returns the listener for clients elsewhere.

@@ -58,7 +58,7 @@ type hookRequest struct {
 }
 
 func newHookSender(cfg Config, log *slog.Logger) *hookSender {
-	transport := redial.New(nil, func(t *http.Transport) { t.Proxy = nil })
+	transport := redial.New(cfg.Env, nil, func(t *http.Transport) { t.Proxy = nil })
 	return &hookSender{
 		url: cfg.HookURL, secret: cfg.HookSecret, notify: cfg.Notify, log: log,
 		queue:  make(chan hookEvent, hookQueue),
