@@ -27,6 +27,7 @@ type allowedTransport struct {
 	env     *env.Env
 	allowed []string
 	logins  []config.CheckLogin
+	http.RoundTripper
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -35,7 +36,7 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 		if l := loginFor(t.logins, req); l != nil {
 			return roundTripWith(t.env, l, req)
 		}
-		return newCheckTransport(t.env).RoundTrip(req)
+		return t.RoundTripper.RoundTrip(req)
 	}
 	text := origin.Text(req.URL) + " is not in rollouts.checks of headquarters' configuration"
 	if req.Response != nil {

@@ -40,7 +40,7 @@ const (
 // newCheckClient returns the HTTP client for checks. It asks only allowed addresses, and follows no redirect to
 // another scheme, so that a plan with https is never checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
-	return &http.Client{Transport: &allowedTransport{e, allowed, logins}, CheckRedirect: func(req *http.Request, via []*http.Request) error {
+	return &http.Client{Transport: &allowedTransport{e, allowed, logins, newCheckTransport(e)}, CheckRedirect: func(req *http.Request, via []*http.Request) error {
 		switch {
 		case req.URL.Scheme != via[0].URL.Scheme:
 			return notAsked(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
