@@ -143,9 +143,9 @@ func (a *app) accessCanCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "can USER COMMAND [REF|GROUP]",
 		Short: "Show whether a user may run a command",
-		Long: `Show whether USER may run COMMAND, such as promote or "rollout approve": for REF, or in GROUP, or without
-either for everything. The exit code is 0 if it is allowed, and 1 if not. --team adds a group of the OIDC
-provider.`,
+		Long: `Show whether USER may run COMMAND, such as promote or "rollout approve", for REF or in GROUP. Without REF
+and GROUP, show whether USER may run it everywhere. --team names a team that the OpenID Connect server reports
+for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 		Example: `  fanoutctl access can ci promote app/web:1.4
   fanoutctl access can hq/guangdong/bob freeze hq/guangdong/foshan
   fanoutctl access can carol "rollout approve" app/web:1.4`,

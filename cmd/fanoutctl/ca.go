@@ -37,7 +37,8 @@ func (a *app) caInitCommand() *cobra.Command {
 		Short: "Create a certificate authority",
 		Long: `Create ca.crt and ca.key in a directory. An existing authority is never overwritten.
 
-Don't store ca.key on the agents' machines: anyone who has it can impersonate any agent or user.`,
+Keep ca.key secret: anyone who has it can impersonate any agent or user. Agents need it only if they
+issue certificates, which those at headquarters do with authority.dir.`,
 		Example:           `  fanoutctl ca init --dir ./ca --trust-domain example.com`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,

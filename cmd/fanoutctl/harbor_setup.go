@@ -47,9 +47,9 @@ func (a *app) harborSetupCommand() *cobra.Command {
 file, and at headquarters give each project a webhook that reports pushes. Later projects get theirs from the
 agent, but not in shadow mode: run the command again for them. What exists is checked and, if needed, corrected,
 so also run it whenever "fanoutctl doctor" reports a missing right or webhook. Also run it after an upgrade of Harbor,
-since the rights depend on its version, which must be 2.5 or later. A right that the account has beyond these
-stays, unless the account does not work with it. An account that has expired, or will within 30 days, no
-longer expires.
+since the rights depend on its version, which must be 2.5 or later. Additional rights of the account
+are kept, unless they prevent it from working. If the account has expired, or expires within 30 days, the
+command removes its expiry.
 
 The command prints the lines that the agent's configuration needs. With --write it also sets them there, and
 leaves the rest of the file as it is. What the agent uses now keeps working until you restart it.

@@ -55,7 +55,8 @@ func (a *app) initCommand() *cobra.Command {
 		Use:   "init [--site SITE]",
 		Short: "Create the first site of a new fabric",
 		Long: `Create the first site of headquarters, and start its agent. On a terminal, without --site, the command asks
-for what no flag says. It finds out the rest: the kind of registry, the address of this machine, free ports.
+for the settings that you have not given as flags. It detects the kind of registry, the address of this
+machine, and free ports.
 
 It writes the configuration, an authority that issues the certificates of all sites, the keys for signed
 records, and who may do what. You become the administrator: the command creates your certificate, and a

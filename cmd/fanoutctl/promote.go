@@ -97,7 +97,7 @@ groups that were offline, skipped or failed; 5 timed out (--timeout), and the ro
 // despiteRollback adds the flag that allows images which a policy refuses.
 func despiteRollback(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.DespiteRollback, "despite-rollback", "",
-		"why to promote images that were rolled back, although a policy refuses that; stays in the history")
+		"reason to promote images that were rolled back, although a policy forbids it; kept in the history")
 }
 
 // preparePromotion checks everything that can be checked without an agent.

@@ -65,10 +65,12 @@ func (a *app) caRotateCommand() *cobra.Command {
 notices that by itself, and the other members copy it: all sites whose certificates renew themselves get new
 ones within a minute. The old authority stays trusted, so that users and other sites can get theirs.
 
-When all have a new certificate, end the trust in the old authority with --finish. Sites that were away can
-still renew theirs, unless you say with --leaked that the key was stolen: they join again with a new token.
-Until then the thief can also get the new authority. To prevent that, run both commands without a pause; then
-all sites join again.`,
+When all have a new certificate, end the trust in the old authority with --finish. Sites that were offline
+can still renew their certificates after that.
+
+If the old key was stolen, add --leaked to --finish. Sites that still have an old certificate must then join
+again with a new token. Between the two commands, the thief can also obtain the new authority. To prevent that,
+run the second command immediately after the first, and let all sites join again.`,
 		Example: `  fanoutctl ca rotate --dir /etc/fanout/ca
   fanoutctl ca rotate --dir /etc/fanout/ca --finish`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,

@@ -39,7 +39,7 @@ func (a *app) shadowReportCommand() *cobra.Command {
 		Short: "Show what each rule of Harbor has not delivered, and fanout would",
 		Long: `Show for each replication rule of a Harbor which images differ at its destination from headquarters, what fanout
 would do about them, and which runs of the rule failed. The sites must have joined, in shadow mode. Notes say
-what fanout would do otherwise than the rule. The report ends with what fanout would create or delete at
+where fanout would behave differently from the rule. The report ends with what fanout would create or delete at
 headquarters, and outside of the rules, when the shadow mode ends.
 
 The exit code is 4 if images of a rule or at headquarters differ. It is 3 if none is known to differ, and some were

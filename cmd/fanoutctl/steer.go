@@ -43,11 +43,11 @@ pause, abort or rollback.`},
 		past: []string{catalog.PastCheck, catalog.PastWindow, catalog.PastFailures},
 		long: `Continue the rollout although its current wave waits for something, or had failures:
 
-  --past check     without the check that it waits for, or that failed
-  --past window    although the window of the wave is shut
-  --past failures  whatever further groups of the wave fail
+  --past check     ignores the check that the wave waits for, or that has failed
+  --past window    ignores that the window of the wave is closed
+  --past failures  ignores failed groups of the wave, including those that fail later
 
-This needs the role approver. Who did it, when and why stays in the history of the rollout.`},
+This needs the role approver. The history of the rollout records who did it, when and why.`},
 	{verb: catalog.SteerSkip, short: "Skip a group", group: true, which: going,
 		long: `Continue the rollout without waiting for the group. If the rollout has not reached the group yet,
 the group keeps its current images. Otherwise it still gets the new ones as soon as it can.`},
@@ -63,11 +63,11 @@ While a rollout is being rolled back, this only ends the wait: all groups still 
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
 answer returns when it can, and no other group waits for it. The content is still there, so nothing
 is transferred. Tags that the rollout created are deleted.
-The last three releases of a tag can go back, newest first, until seven days after their end,
-unless somebody pushed to the tag or a hundred newer rollouts have ended.
+You can roll back the last three releases of a tag, newest first. That is possible for seven days after
+a rollout has ended, unless somebody pushed to the tag or a hundred newer rollouts have ended.
 
 A frozen group keeps its tags. With --frozen, its tags that show images of this rollout return to the
-previous ones, too. What was released since, and everything else there, waits for the end of the freeze.
+previous ones, too. All other changes, including later releases, wait for the end of the freeze.
 You can also run the command again with --frozen later.`},
 }
 
@@ -122,7 +122,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 		a.completeFlag(cmd, "past", fixedCompletion(s.past...))
 	}
 	if s.verb == catalog.SteerRollback {
-		cmd.Flags().BoolVar(&frozen, "frozen", false, "also take back groups that are frozen; needs the role operator, too")
+		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
 	}
 	help := "accepted for scripts; this command asks for no confirmation"
 	if s.asks != "" {

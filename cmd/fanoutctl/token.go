@@ -87,7 +87,7 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 func (a *app) tokenListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the tokens that have not ended", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    "List the tokens that have not ended, and whether they were used. The tokens themselves are not stored.",
+		Long:    "List the tokens that have not expired, and whether they were used. The tokens themselves are not stored.",
 		Example: "  fanoutctl token list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {

@@ -41,7 +41,7 @@ func (a *app) trustCommand() *cobra.Command {
 		Long: `Create and change the keys for signed records, so that no group between headquarters and a site can
 change what the site shows. These commands only work on local files and don't connect to an agent.
 
-Run them on a machine that is no agent's, and keep root.key there: anyone who has it can sign for
+Run them on a machine that has no agent, and keep root.key there: anyone who has it can sign for
 headquarters.`,
 		Example: `  fanoutctl trust init --dir ./trust
   fanoutctl trust rotate --dir ./trust`,
@@ -54,7 +54,7 @@ headquarters.`,
   signing.key  for trust.key in the configuration of headquarters' agents, and of no others`, createKeys),
 		change("rotate", "Create a new signing key; the old ones stay valid",
 			`Write a new signing key to signing.key. Copy the file to all agents of headquarters; they read it again by
-themselves. When all have it, and no site is away, run fanoutctl trust retire.`,
+themselves. When all have it, and no site is offline, run fanoutctl trust retire.`,
 			func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
 				public, private, err := ed25519.GenerateKey(nil)
 				*signing = private
@@ -67,7 +67,7 @@ Records that were signed with older keys are signed again by themselves.`,
 				return []ed25519.PublicKey{signing.Public().(ed25519.PublicKey)}, nil
 			}),
 		change("renew", "Extend the validity of the signing keys",
-			`Sign the list in signing.key again, with a later end. Copy the file to all agents of headquarters.`,
+			`Sign the list of keys in signing.key again, with a later expiry. Copy the file to all agents of headquarters.`,
 			func(_ *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) { return old, nil }))
 }
 
