@@ -11,7 +11,7 @@ dataDir: /var/lib/fanoutd
 raft:                                        # between the members of the group
   listen: 0.0.0.0:7401
   advertise: hq-a.example.com:7401
-  members:                                   # the same in each member's file; not needed for a site alone
+  members:                                   # the same in each member's file; not needed in a group of one site
     hq-a: hq-a.example.com:7401
     hq-b: hq-b.example.com:7401
     hq-c: hq-c.example.com:7401
@@ -31,7 +31,7 @@ registry:
 # Without a registry there, use the agent's own. Users of the file may push, and everybody may pull:
 #registry: {type: embedded, listen: "0.0.0.0:5000", auth: {htpasswd: /etc/fanout/htpasswd, anonymousPull: true}}
 
-tls:                                         # files of: fanoutctl ca issue
+tls:                                         # "fanoutctl ca issue" writes these files
   cert: /etc/fanout/tls.crt
   key: /etc/fanout/tls.key
   ca: /etc/fanout/ca.crt

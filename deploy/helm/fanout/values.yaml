@@ -11,13 +11,13 @@ fullnameOverride: ""
 group: hq                    # below headquarters the whole path: hq/guangdong
 parents: []                  # below headquarters: the fabric.advertise of all agents of the group above
 
-# Three pods survive the loss of one, a single one of none. A later change also needs "fanoutctl member": the notes that
-# helm prints have the commands.
+# A group of three pods survives the loss of one. If you change the number later, also run the "fanoutctl member"
+# commands that helm prints.
 replicas: 3
 
 registry:
   type: harbor               # or oci, embedded, none: see docs/install.md
-  url: ""                    # harbor, oci: the address that users log in to, externalURL of Harbor's chart
+  url: ""                    # for harbor and oci: the address at which users log in (externalURL in Harbor's chart)
   # Secret with the keys username and password, and for a Harbor at headquarters also webhook. All are from
   # "fanoutctl harbor setup".
   secret: ""
@@ -31,9 +31,10 @@ tls:
   duration: 2160h
   dnsNames: []               # more names for clients of an embedded registry with registry.auth
 
-# More keys of fanoutd.yaml: see docs/configuration.md. They replace those that the chart sets. ${NAME} is a variable of env.
+# More keys of fanoutd.yaml: see docs/configuration.md. They replace those that the chart sets.
+# ${NAME} stands for a variable that env defines.
 config: {}
-secrets: []                  # secrets whose files config names: /etc/fanout/secrets/NAME/KEY
+secrets: []                  # secrets to mount. In config, name their files as /etc/fanout/secrets/NAME/KEY
 env: []                      # such as [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}]
 
 # For groups below in other clusters: each pod gets a service of its own, and is reached at POD.DOMAIN:7400. Create these
@@ -58,7 +59,7 @@ podAnnotations: {}
 podLabels: {}
 
 # Everybody may connect to the fabric port and to an embedded registry, which ask for certificates and passwords. Only
-# members reach the raft port. The HTTP port has no login: these may connect.
+# members reach the raft port. The HTTP port has no login, so only the pods that http lists may connect to it.
 networkPolicy:
   enabled: true
   http:
@@ -68,6 +69,6 @@ networkPolicy:
 # For the Prometheus operator and Grafana's sidecar. One release in a cluster is enough for alerts and dashboard.
 monitoring:
   enabled: false
-  labels: {}                 # by which your Prometheus selects, such as {release: kube-prometheus-stack}
+  labels: {}                 # labels by which your Prometheus selects monitors and rules, such as {release: kube-prometheus-stack}
   alerts: true
   dashboard: true
