@@ -24,14 +24,12 @@ const (
 // ErrBusy means that too many passwords are being verified.
 var ErrBusy = errors.New("too many logins at once; try again later")
 
-// turns limits how many passwords this process verifies at the same time. A flood of wrong ones leaves most of
-// the processors to everything else.
-var turns = make(chan struct{}, max(1, runtime.NumCPU()/4))
-
 // verifier remembers results, since bcrypt is slow on purpose and clients send the password with each request.
 // It stores only keyed hashes of passwords.
 type verifier struct {
-	key      []byte
+	key []byte
+	// turns limits how many passwords are verified at the same time. A flood of wrong ones leaves most of the
+	// processors to everything else.
 	turns    chan struct{}
 	refused  *lru.Cache[sum, struct{}]
 	mu       sync.Mutex
@@ -44,6 +42,7 @@ func newVerifier() verifier {
 	key := make([]byte, sha256.Size)
 	_, _ = rand.Read(key) // never fails
 	refused, _ := lru.New[sum, struct{}](maxRefused)
+	turns := make(chan struct{}, max(1, runtime.NumCPU()/4))
 	return verifier{key: key, turns: turns, refused: refused, accepted: map[string]sum{}}
 }
 

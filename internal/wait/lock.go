@@ -32,6 +32,9 @@ func (l *Lock) Lock(ctx context.Context) error {
 	}
 }
 
+// Hold is Lock for a caller that can't give up.
+func (l *Lock) Hold() { l.slot() <- struct{}{} }
+
 // TryLock takes the lock if it is free, and reports whether it did.
 func (l *Lock) TryLock() bool {
 	select {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/callerr"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -40,7 +41,7 @@ func orDirect(dial Dialer) Dialer {
 		return dial
 	}
 	return func(ctx context.Context, addr string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		return env.Real().Dial(ctx, "tcp", addr)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/digests"
@@ -560,7 +559,7 @@ func (u *upload) cancel(ctx context.Context) {
 type sourceReader struct {
 	src BlobSource
 
-	mu      sync.Mutex
+	mu      wait.Lock // held during a read, which may wait for the source
 	begun   bool
 	stopped bool
 	err     error
@@ -569,7 +568,7 @@ type sourceReader struct {
 var errStopped = errors.New("the request has ended")
 
 func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
-	s.mu.Lock()
+	s.mu.Hold()
 	defer s.mu.Unlock()
 	if s.stopped {
 		return 0, errStopped
@@ -588,7 +587,7 @@ func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (s *sourceReader) stop() error {
-	s.mu.Lock()
+	s.mu.Hold()
 	defer s.mu.Unlock()
 	s.stopped = true
 	return s.err

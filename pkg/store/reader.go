@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
 )
 
@@ -89,16 +90,16 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 // forget removes a waiter whose context has ended, or receives the wake-up that was sent just before.
 func (e *entry) forget(w *waiter) {
 	e.mu.Lock()
-	defer e.mu.Unlock()
-	for i, x := range e.waiters {
-		if x == w {
-			last := len(e.waiters) - 1
-			e.waiters[i], e.waiters[last] = e.waiters[last], nil
-			e.waiters = e.waiters[:last]
-			return
-		}
+	i := slices.Index(e.waiters, w)
+	if i >= 0 {
+		last := len(e.waiters) - 1
+		e.waiters[i], e.waiters[last] = e.waiters[last], nil
+		e.waiters = e.waiters[:last]
 	}
-	<-w.ch
+	e.mu.Unlock()
+	if i < 0 {
+		<-w.ch
+	}
 }
 
 // ReadAt reads the bytes that are present. If it returns fewer bytes than requested, the error is ErrAbsent

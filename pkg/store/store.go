@@ -274,6 +274,10 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 	if err := s.disk.check(op); err != nil {
 		return err
 	}
+	if s.disk.noSync {
+		// There is no sync to share. The timer of a batch would also stop virtual time if the caller holds a mutex.
+		return dbErr(s.meta.Update(fn))
+	}
 	return dbErr(s.meta.Batch(fn))
 }
 

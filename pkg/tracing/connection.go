@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"sync"
 
 	"go.opentelemetry.io/contrib/exporters/autoexport"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+
+	"github.com/fanout-io/fanout/internal/wait"
 )
 
 // openExporter returns the exporter that the environment selects, with connections of its own.
@@ -28,14 +29,14 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 type reopening struct {
 	open func() (sdktrace.SpanExporter, error)
 
-	mu     sync.Mutex
+	mu     wait.Lock
 	to     sdktrace.SpanExporter
 	closed bool
 }
 
 // ExportSpans implements sdktrace.SpanExporter.
 func (r *reopening) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
-	r.mu.Lock()
+	r.mu.Hold()
 	to := r.to
 	r.mu.Unlock()
 	err := to.ExportSpans(ctx, spans)
@@ -46,7 +47,7 @@ func (r *reopening) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySp
 }
 
 func (r *reopening) reopen(ctx context.Context) {
-	r.mu.Lock()
+	r.mu.Hold()
 	defer r.mu.Unlock()
 	if r.closed {
 		return
@@ -59,7 +60,7 @@ func (r *reopening) reopen(ctx context.Context) {
 
 // Shutdown implements sdktrace.SpanExporter.
 func (r *reopening) Shutdown(ctx context.Context) error {
-	r.mu.Lock()
+	r.mu.Hold()
 	defer r.mu.Unlock()
 	r.closed = true
 	return r.to.Shutdown(ctx)

@@ -165,6 +165,12 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 // setTunnel stores a tunnel in place of an earlier one. It returns nil if the group is not attached, or through
 // another site or stream.
 func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
+	var earlier *tunnel
+	defer func() { // after the unlock, since closing waits for seconds if the tunnel is stalled
+		if earlier != nil {
+			_ = earlier.cc.Close()
+		}
+	}()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := l.children[group]
@@ -177,10 +183,7 @@ func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
 	if c.site != t.site || stream != "" && c.id != stream {
 		return nil
 	}
-	if c.tunnel != nil {
-		_ = c.tunnel.cc.Close()
-	}
-	c.tunnel = t
+	earlier, c.tunnel = c.tunnel, t
 	return c
 }
 

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 )
@@ -22,9 +22,9 @@ func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingS
 	if err != nil {
 		return err
 	}
-	var mu sync.Mutex
+	var mu wait.Lock
 	send := func(r *adminv1.DoctorResponse) error {
-		mu.Lock()
+		mu.Hold()
 		defer mu.Unlock()
 		return stream.Send(r)
 	}

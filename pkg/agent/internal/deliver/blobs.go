@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -109,7 +110,7 @@ type fetchSource struct {
 	d    *delivery
 	req  transfer.Request
 
-	mu     sync.Mutex
+	mu     wait.Lock
 	flight *transfer.Flight
 	reader *store.Reader
 	closed bool
@@ -119,7 +120,7 @@ type fetchSource struct {
 }
 
 func (f *fetchSource) open(ctx context.Context) error {
-	f.mu.Lock()
+	f.mu.Hold()
 	defer f.mu.Unlock()
 	if f.reader != nil {
 		return nil
@@ -134,14 +135,14 @@ func (f *fetchSource) open(ctx context.Context) error {
 
 // whole waits until the fetched blob is complete in the spool. It returns false if nothing was fetched.
 func (f *fetchSource) whole(ctx context.Context) bool {
-	f.mu.Lock()
+	f.mu.Hold()
 	fl := f.flight
 	f.mu.Unlock()
 	return fl != nil && fl.Wait(ctx) == nil
 }
 
 func (f *fetchSource) close() {
-	f.mu.Lock()
+	f.mu.Hold()
 	defer f.mu.Unlock()
 	if f.reader != nil {
 		if !f.closed {

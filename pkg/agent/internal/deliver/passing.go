@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -41,7 +41,7 @@ type passingSource struct {
 	req transfer.Request
 	key string
 
-	mu      sync.Mutex
+	mu      wait.Lock
 	passage *transfer.Passage
 	session UploadSession
 	known   bool             // the registry reported the session in this attempt
@@ -99,7 +99,7 @@ func (p *passingSource) recall() error {
 // a row. An error about the content, such as an exceeded quota, does not count.
 func (p *passingSource) failed(err error) {
 	var re *registry.Error
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	if p.session.Location == "" || !errors.As(err, &re) {
 		return
@@ -126,7 +126,7 @@ func (p *passingSource) Room() int64 { return p.d.site.Store.Spool().WindowRoom(
 
 // open returns a passage that has the byte at off. It begins a new one if necessary.
 func (p *passingSource) open(ctx context.Context, off int64) (*transfer.Passage, error) {
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, store.ErrClosed
@@ -157,7 +157,7 @@ func (p *passingSource) end() {
 }
 
 func (p *passingSource) close() {
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	p.closed = true
 	p.end()
@@ -177,7 +177,7 @@ func (p *passingSource) Wait(ctx context.Context, off int64) (int64, error) {
 	if errors.Is(err, transfer.ErrCorrupt) || errors.Is(err, store.ErrDigestMismatch) {
 		p.Taken(0, "") // the registry has wrong bytes
 	}
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	if p.passage == passage {
 		p.end()
@@ -187,7 +187,7 @@ func (p *passingSource) Wait(ctx context.Context, off int64) (int64, error) {
 
 // ReadAt implements registry.BlobSource.
 func (p *passingSource) ReadAt(b []byte, off int64) (int, error) {
-	p.mu.Lock()
+	p.mu.Hold()
 	passage := p.passage
 	p.mu.Unlock()
 	if passage == nil {
@@ -198,14 +198,14 @@ func (p *passingSource) ReadAt(b []byte, off int64) (int, error) {
 
 // Session implements registry.PassingSource.
 func (p *passingSource) Session() (int64, string) {
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	return p.session.Offset, p.session.Location
 }
 
 // Taken implements registry.PassingSource. If storing the session fails, only a restart loses it.
 func (p *passingSource) Taken(off int64, location string) {
-	p.mu.Lock()
+	p.mu.Hold()
 	defer p.mu.Unlock()
 	if p.passage != nil {
 		p.passage.Free(off)

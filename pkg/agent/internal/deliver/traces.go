@@ -98,7 +98,7 @@ func (f *fetchSource) trace(span *tracing.Span, mounted bool) {
 	}
 	span.Text(tracing.Blob, f.req.Digest)
 	span.Number(tracing.Size, f.req.Size)
-	f.mu.Lock()
+	f.mu.Hold()
 	flight := f.flight
 	f.mu.Unlock()
 	switch {

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -25,7 +25,7 @@ const (
 
 // webhooks remembers which projects of a Harbor had the right webhook, and when. One check runs at a time.
 type webhooks struct {
-	mu      sync.Mutex
+	mu      wait.Lock
 	right   map[int64]time.Time
 	problem string // the last one that was logged
 }
@@ -67,7 +67,9 @@ func (k *Keeper) KeepWebhooks(ctx context.Context) {
 // lately. The error names the projects that have none.
 func (k *Keeper) EnsureWebhooks(ctx context.Context, all bool) error {
 	w := k.webhooks
-	w.mu.Lock()
+	if err := w.mu.Lock(ctx); err != nil {
+		return err
+	}
 	defer w.mu.Unlock()
 	client, err := k.Harbor()
 	if err != nil || client == nil {

@@ -52,6 +52,8 @@ type Peers struct {
 	Counted func(addr string) stats.Handler
 	Dialer  *dialer
 
+	closing sync.WaitGroup // see discard
+
 	mu     sync.Mutex
 	conns  map[peerKey]*peer
 	uses   uint64  // how often a connection was asked for
@@ -143,9 +145,12 @@ func (p *Peers) evict() {
 			victim = key
 		}
 	}
-	_ = p.conns[victim].Close()
+	p.discard(p.conns[victim])
 	delete(p.conns, victim)
 }
+
+// discard closes a connection in the background, since that takes seconds if its link is stalled. p.mu is held.
+func (p *Peers) discard(c *peer) { p.closing.Go(func() { _ = c.Close() }) }
 
 // related accepts agents of this group and of the groups above it.
 func (p *Peers) related(id identity.ID) error {
@@ -176,25 +181,27 @@ func (p *Peers) Renewed() {
 	p.old = slices.DeleteFunc(p.old, func(c *peer) bool {
 		unused := c.GetState() != connectivity.Ready
 		if unused {
-			_ = c.Close()
+			p.discard(c)
 		}
 		return unused
 	})
 	for len(p.old) > maxPeers {
-		_ = p.old[0].Close()
+		p.discard(p.old[0])
 		p.old = p.old[1:]
 	}
 }
 
 // Close closes all connections.
 func (p *Peers) Close() {
+	defer p.closing.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
 	for _, c := range p.conns {
-		_ = c.Close()
+		p.discard(c)
 	}
 	for _, c := range p.old {
-		_ = c.Close()
+		p.discard(c)
 	}
+	p.conns, p.old = nil, nil
 }

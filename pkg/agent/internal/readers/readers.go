@@ -12,13 +12,13 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/grpc/peer"
 
 	"github.com/fanout-io/fanout/internal/login"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
@@ -54,7 +54,7 @@ func New(p *login.Provider, page admin.Page, g *guard.Guard, conf *config.Config
 
 // session is one login. It is safe for concurrent use.
 type session struct {
-	mu      sync.Mutex
+	mu      wait.Lock // held while the token is renewed
 	person  *login.Person
 	refresh string
 	asked   time.Time // when the issuer last failed to answer
@@ -62,7 +62,7 @@ type session struct {
 
 // current returns who is logged in, with a new token if the old one has ended; nil: the login has ended.
 func (s *session) current(ctx context.Context, p *login.Provider) *login.Person {
-	s.mu.Lock()
+	s.mu.Hold()
 	defer s.mu.Unlock()
 	now := time.Now()
 	if s.person == nil || now.Before(s.person.Expiry) {
