@@ -54,14 +54,12 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 }
 
 func accessTable(ctx context.Context, c *client.Client) (*adminv1.AccessResponse, error) {
-	return unary(ctx, func(ctx context.Context) (*adminv1.AccessResponse, error) {
-		return c.Access(ctx, &adminv1.AccessRequest{})
-	})
+	return client.Call(ctx, c.Access, &adminv1.AccessRequest{})
 }
 
 func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) error {
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.SetAccessResponse, error) { return c.SetAccess(ctx, req) })
+		r, err := client.Call(ctx, c.SetAccess, req)
 		if err != nil {
 			return err
 		}
@@ -160,9 +158,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 				if err != nil {
 					return err
 				}
-				v, err := unary(ctx, func(ctx context.Context) (*adminv1.VersionResponse, error) {
-					return c.Version(ctx, &adminv1.VersionRequest{})
-				})
+				v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 				if err != nil {
 					return err
 				}

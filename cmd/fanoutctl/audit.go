@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -35,9 +34,7 @@ see "fanoutctl events". The command needs the role operator.`,
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc := &view.Calls{SchemaVersion: view.SchemaVersion, Calls: []view.Call{}}
-				err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.CallsResponse], error) {
-					return c.Calls(ctx, req)
-				}, func(r *adminv1.CallsResponse) error {
+				err := client.Each(ctx, client.Silence, c.Calls, req, func(r *adminv1.CallsResponse) error {
 					doc.Add(r)
 					return nil
 				})

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -85,7 +85,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			if err := id.Validate(); err != nil {
-				return &client.Problem{What: err.Error(), Hint: "Use --group and --site for an agent, or --user for a user.", Usage: true, Err: err}
+				return &advice.Problem{What: err.Error(), Hint: "Use --group and --site for an agent, or --user for a user.", Usage: true, Err: err}
 			}
 			if err := identity.Issue(caDir, id, identity.IssueOptions{TTL: time.Duration(ttl), DNS: dns, IPs: ips, OutDir: out}); err != nil {
 				return err

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -148,9 +148,7 @@ To withdraw an acceptance, accept the epoch that the group already has.`,
 				req.Epoch = args[0]
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
-					return c.AcceptEpoch(ctx, req)
-				})
+				r, err := client.Call(ctx, c.AcceptEpoch, req)
 				if err != nil {
 					return err
 				}
@@ -177,9 +175,7 @@ func download(ctx context.Context, c *client.Client, w io.Writer) (*catalog.Snap
 		in.CloseWithError(err) // never fails
 		result <- read{m, err}
 	}()
-	err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.SaveCatalogResponse], error) {
-		return c.SaveCatalog(ctx, &adminv1.SaveCatalogRequest{})
-	}, func(r *adminv1.SaveCatalogResponse) error {
+	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
 		if _, err := w.Write(r.GetData()); err != nil {
 			return err
 		}
@@ -287,12 +283,12 @@ func (a *app) restoreCatalog(ctx context.Context, file io.ReadSeeker, name strin
 	}
 	m, err := catalog.Restore(file)
 	if err != nil {
-		return &client.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
+		return &advice.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
 	}
 	if part := partOnly(m.Snapshot()); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {
-			return &client.Problem{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
+			return &advice.Problem{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
 		}
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}

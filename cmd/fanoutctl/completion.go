@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
@@ -105,9 +104,7 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, start string) ([
 	}
 	var groups []string
 	a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-		return each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.TreeResponse], error) {
-			return c.Tree(ctx, &adminv1.TreeRequest{})
-		}, func(r *adminv1.TreeResponse) error {
+		return client.Each(ctx, 0, c.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
 			for _, g := range r.GetGroups() {
 				groups = append(groups, g.GetGroup())
 			}
@@ -120,9 +117,7 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, start string) ([
 // refs returns the refs in the catalog with a prefix.
 func (a *app) refs(ctx context.Context, start string) (refs []string) {
 	a.ask(ctx, func(ctx context.Context, c *client.Client) error {
-		return each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {
-			return c.Images(ctx, &adminv1.ImagesRequest{Local: true})
-		}, func(r *adminv1.ImagesResponse) error {
+		return client.Each(ctx, 0, c.Images, &adminv1.ImagesRequest{Local: true}, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), start) {
 				refs = append(refs, r.GetRef())
 			}

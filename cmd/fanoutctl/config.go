@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -98,7 +99,7 @@ func (a *app) configUseCommand() *cobra.Command {
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(func(conf *userconf.File) error {
 				if _, ok := conf.Contexts[args[0]]; !ok {
-					return &client.Problem{What: fmt.Sprintf("context %q does not exist", args[0]),
+					return &advice.Problem{What: fmt.Sprintf("context %q does not exist", args[0]),
 						Hint: "To list the contexts, run: fanoutctl config contexts", Err: userconf.ErrNoContext}
 				}
 				conf.Current = args[0]
@@ -122,7 +123,7 @@ one. The file is rewritten without its comments.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
 			if err := userconf.ValidName(name); err != nil {
-				return &client.Problem{What: err.Error(), Usage: true, Err: err}
+				return &advice.Problem{What: err.Error(), Usage: true, Err: err}
 			}
 			return a.changeConfig(func(conf *userconf.File) error {
 				c := conf.Contexts[name]
@@ -146,11 +147,11 @@ func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
 		c.Server = a.flags.server
 	}
 	if c.Server == "" {
-		return &client.Problem{What: "a new context requires --server", Usage: true}
+		return &advice.Problem{What: "a new context requires --server", Usage: true}
 	}
 	server, err := client.ParseAddress(c.Server)
 	if err != nil {
-		return &client.Problem{What: err.Error(), Usage: true, Err: err}
+		return &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
 	c.Server = server.String()
 	for _, x := range []struct {

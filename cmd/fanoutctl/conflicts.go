@@ -15,9 +15,7 @@ import (
 func (a *app) conflictsCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
 		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			r, err := unary(ctx, func(ctx context.Context) (*adminv1.ConflictsResponse, error) {
-				return c.Conflicts(ctx, &adminv1.ConflictsRequest{})
-			})
+			r, err := client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 			if err != nil {
 				return err
 			}
@@ -60,9 +58,7 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 				return wrongUsage(fmt.Sprintf("--keep %q is not a digest (sha256: and 64 hexadecimal digits)", keep), "To list the digests, run: fanoutctl conflicts")
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.SettleConflictResponse, error) {
-					return c.SettleConflict(ctx, &adminv1.SettleConflictRequest{Ref: ref, Keep: keep})
-				})
+				r, err := client.Call(ctx, c.SettleConflict, &adminv1.SettleConflictRequest{Ref: ref, Keep: keep})
 				if err != nil {
 					return err
 				}

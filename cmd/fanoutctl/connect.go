@@ -1,12 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -30,7 +32,7 @@ type target struct {
 func (a *app) target() (target, error) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
-		return target{}, &client.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+		return target{}, &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 	}
 	name := a.flags.context
 	if name == "" {
@@ -38,14 +40,14 @@ func (a *app) target() (target, error) {
 	}
 	ctx, known := conf.Contexts[name]
 	if a.flags.context != "" && !known {
-		return target{}, &client.Problem{What: fmt.Sprintf("context %q does not exist", a.flags.context),
+		return target{}, &advice.Problem{What: fmt.Sprintf("context %q does not exist", a.flags.context),
 			Hint: "To list the contexts, run: fanoutctl config contexts", Usage: true, Err: userconf.ErrNoContext}
 	}
 	t := target{tls: userconf.TLS{
-		Cert:        either(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
-		Key:         either(a.flags.tls.Key, a.env("FANOUT_TLS_KEY")),
-		CA:          either(a.flags.tls.CA, a.env("FANOUT_TLS_CA")),
-		TrustDomain: either(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
+		Cert:        cmp.Or(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
+		Key:         cmp.Or(a.flags.tls.Key, a.env("FANOUT_TLS_KEY")),
+		CA:          cmp.Or(a.flags.tls.CA, a.env("FANOUT_TLS_CA")),
+		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
 	}}
 	server := a.flags.server
 	fromContext := false
@@ -59,22 +61,15 @@ func (a *app) target() (target, error) {
 		server = "unix:" + defaultSocket(runSocket, dataSocket)
 	}
 	if t.server, err = client.ParseAddress(server); err != nil {
-		return target{}, &client.Problem{What: err.Error(), Usage: true, Err: err}
+		return target{}, &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
 	if known && (fromContext || !t.server.Loopback()) {
-		t.tls.Cert = either(t.tls.Cert, ctx.TLS.Cert)
-		t.tls.Key = either(t.tls.Key, ctx.TLS.Key)
-		t.tls.CA = either(t.tls.CA, ctx.TLS.CA)
-		t.tls.TrustDomain = either(t.tls.TrustDomain, ctx.TLS.TrustDomain)
+		t.tls.Cert = cmp.Or(t.tls.Cert, ctx.TLS.Cert)
+		t.tls.Key = cmp.Or(t.tls.Key, ctx.TLS.Key)
+		t.tls.CA = cmp.Or(t.tls.CA, ctx.TLS.CA)
+		t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, ctx.TLS.TrustDomain)
 	}
 	return t, nil
-}
-
-func either(a, b string) string {
-	if a != "" {
-		return a
-	}
-	return b
 }
 
 // defaultSocket returns the first socket that exists or that this user may not see, and else the first.
@@ -109,7 +104,7 @@ func (a *app) connect() (*client.Client, error) {
 			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA}, {"--trust-domain", t.tls.TrustDomain},
 		} {
 			if x.value == "" {
-				return nil, &client.Problem{What: x.flag + " is missing", Hint: "TLS requires --tls-cert, --tls-key, --tls-ca and --trust-domain, or a context that has them.", Usage: true}
+				return nil, &advice.Problem{What: x.flag + " is missing", Hint: "TLS requires --tls-cert, --tls-key, --tls-ca and --trust-domain, or a context that has them.", Usage: true}
 			}
 		}
 		cfg.Identity, err = identity.Load(identity.Files{Cert: t.tls.Cert, Key: t.tls.Key, CA: t.tls.CA,

@@ -14,9 +14,7 @@ import (
 func (a *app) deletionsCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
 		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			r, err := unary(ctx, func(ctx context.Context) (*adminv1.DeletionsResponse, error) {
-				return c.Deletions(ctx, &adminv1.DeletionsRequest{})
-			})
+			r, err := client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{})
 			if err != nil {
 				return err
 			}
@@ -45,14 +43,14 @@ hour, none of these deletions is propagated until an operator allows it or resto
 		`Delete the tags at every site, as with "fanoutctl unpublish". Within seven days, "fanoutctl undo"
 restores a tag.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			r, err := c.AllowDeletions(ctx, &adminv1.AllowDeletionsRequest{Refs: refs, All: all})
+			r, err := client.Call(ctx, c.AllowDeletions, &adminv1.AllowDeletionsRequest{Refs: refs, All: all})
 			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: "deleted at every site"}, err
 		}))
 	cmd.AddCommand(a.decideDeletionsCommand("restore", "Restore the tags in the registry they were deleted from",
 		`Restore the tags in the registry they were deleted from, with the images that the catalog has for
 them.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			r, err := c.RestoreDeletions(ctx, &adminv1.RestoreDeletionsRequest{Refs: refs, All: all})
+			r, err := client.Call(ctx, c.RestoreDeletions, &adminv1.RestoreDeletionsRequest{Refs: refs, All: all})
 			return &view.Settled{Settled: r.GetSettled(), What: "will be restored"}, err
 		}))
 	return cmd
@@ -84,7 +82,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 				refs = append(refs, ref)
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*view.Settled, error) { return decide(ctx, c, refs, all) })
+				r, err := decide(ctx, c, refs, all)
 				if err != nil {
 					return err
 				}

@@ -7,7 +7,6 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/demo"
@@ -64,18 +63,14 @@ func (a *app) showUntilSynced(ctx context.Context, server, ref string, sites int
 		publishing, published := context.WithCancelCause(ctx)
 		defer published(nil)
 		go func() {
-			err := each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
-				return c.Publish(ctx, &adminv1.PublishRequest{Ref: ref, Wait: true})
-			}, func(*adminv1.PublishResponse) error { return nil })
+			err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Ref: ref, Wait: true}, func(*adminv1.PublishResponse) error { return nil })
 			if err == nil {
 				err = errAllSynced
 			}
 			published(err)
 		}()
 		watch := func(ctx context.Context, enough func(*adminv1.TreeResponse) bool) error {
-			return each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.TreeResponse], error) {
-				return c.Tree(ctx, &adminv1.TreeRequest{Watch: true})
-			}, func(r *adminv1.TreeResponse) error {
+			return client.Each(ctx, 0, c.Tree, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
 				if err := draw(r); err != nil {
 					return err
 				}

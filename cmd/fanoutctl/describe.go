@@ -33,9 +33,7 @@ its group and below, even if headquarters is unreachable.`,
 		ValidArgsFunction: a.completeNames,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.DescribeResponse, error) {
-					return c.Describe(ctx, &adminv1.DescribeRequest{Name: args[0]})
-				})
+				r, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: args[0]})
 				if err != nil {
 					return err
 				}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -129,7 +130,7 @@ func siteNamed(tree *adminv1.TreeResponse, name string) (string, error) {
 		}
 		return "", fmt.Errorf("group %s has no member with a registry", name)
 	}
-	return "", &client.Problem{What: fmt.Sprintf("no site or group is named %q", name), Hint: "To list the sites and groups, run: fanoutctl tree"}
+	return "", &advice.Problem{What: fmt.Sprintf("no site or group is named %q", name), Hint: "To list the sites and groups, run: fanoutctl tree"}
 }
 
 // scopes returns the subscriptions of both sites, or nil if they are equal.
@@ -137,9 +138,7 @@ func (a *app) scopes(ctx context.Context, c *client.Client, sites [2]string) ([]
 	var within []*catalogv1.Scope
 	var both [2]*catalogv1.Scope
 	for i, site := range sites {
-		v, err := unary(ctx, func(ctx context.Context) (*adminv1.ViewResponse, error) {
-			return c.View(ctx, &adminv1.ViewRequest{Site: site})
-		})
+		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.Lost(err) {
 			// Find out if the site or the agent is unreachable.
 			if _, away := a.tagsOf(ctx, c, &adminv1.VerifyRequest{Site: site}); away != nil {

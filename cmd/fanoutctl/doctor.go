@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -28,9 +27,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
-				err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.DoctorResponse], error) {
-					return c.Doctor(ctx, req)
-				}, func(r *adminv1.DoctorResponse) error {
+				err := client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
 					doc.Add(r)
 					return nil
 				})

@@ -53,9 +53,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 	}
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		forget := func(dry bool) (view.ForgottenGroups, error) {
-			r, err := unary(ctx, func(ctx context.Context) (*adminv1.ForgetGroupResponse, error) {
-				return c.ForgetGroup(ctx, &adminv1.ForgetGroupRequest{Group: group, DryRun: dry})
-			})
+			r, err := client.Call(ctx, c.ForgetGroup, &adminv1.ForgetGroupRequest{Group: group, DryRun: dry})
 			return view.ForgottenOf(r, dry), err
 		}
 		if !yes {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
@@ -111,7 +111,7 @@ func (a *app) harborPassword(username, file, url string, n int, last string) (st
 		return p, nil
 	}
 	if !a.asks {
-		return "", &client.Problem{What: "the password of " + username + " at " + url + " is missing", Usage: true,
+		return "", &advice.Problem{What: "the password of " + username + " at " + url + " is missing", Usage: true,
 			Hint: "Set --password-file, or the environment variable " + harborPassword + "."}
 	}
 	same := ""

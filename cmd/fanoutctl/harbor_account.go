@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -95,7 +95,7 @@ func (s *harborSetup) findAccount(ctx context.Context) (*robotAccount, error) {
 
 // noPassword is the error for an account that others may use, and whose password is not known here.
 func (s *harborSetup) noPassword(x *robotAccount) error {
-	return &client.Problem{What: fmt.Sprintf("%s exists, and its password is not in %s", x.robot.Name, s.secretFile),
+	return &advice.Problem{What: fmt.Sprintf("%s exists, and its password is not in %s", x.robot.Name, s.secretFile),
 		Hint: "If another agent uses the account, copy the file with the password from there, or choose another name with --robot.\n" +
 			"If none does, delete the account first: add --remove --robot " + x.name}
 }
@@ -145,7 +145,7 @@ func (s *harborSetup) setUpSecret(ctx context.Context, x *robotAccount) (change 
 	case x.robot != nil && !x.own:
 		return "", s.noPassword(x)
 	case x.robot != nil && s.login.hidden != nil && s.login.is(x):
-		return "", &client.Problem{What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.robot.Name, s.login.hidden),
+		return "", &advice.Problem{What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.robot.Name, s.login.hidden),
 			Hint: "Run the command as root, or choose another account with --robot.", Err: s.login.hidden}
 	case s.dryRun:
 		return string(harbor.Created), nil

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -116,7 +117,7 @@ func (x *cutover) find(name string, undo bool) error {
 	x.name = x.rule.name
 	for _, site := range x.sites {
 		if !slices.ContainsFunc(x.replication.fabric.members(), func(m view.Member) bool { return m.Site == site }) {
-			return &client.Problem{What: "there is no site " + site, Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites."}
+			return &advice.Problem{What: "there is no site " + site, Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites."}
 		}
 	}
 	if len(x.sites) == 0 {
@@ -155,7 +156,7 @@ func (x *cutover) findDeleted(name string, undo bool) error {
 	if undo && len(deleted) > 0 {
 		hint += "\nfanout also delivers in place of rules that it does not have: " + some(deleted)
 	}
-	return &client.Problem{What: fmt.Sprintf("%s has no replication rule %q", x.harbor.URL(), name), Hint: hint}
+	return &advice.Problem{What: fmt.Sprintf("%s has no replication rule %q", x.harbor.URL(), name), Hint: hint}
 }
 
 // check returns an error if fanout can't replace the rules or, without yes, if it would do something else.
@@ -164,12 +165,12 @@ func (all cutovers) check(ctx context.Context, yes bool) error {
 	for _, x := range all {
 		name, address := x.rule.policy.Name, x.rule.destination
 		if len(x.sites) == 0 {
-			return &client.Problem{What: fmt.Sprintf("%s sends images to %s, and no site has this registry", name, address),
+			return &advice.Problem{What: fmt.Sprintf("%s sends images to %s, and no site has this registry", name, address),
 				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries."}
 		}
 		enabled := func(other rule) bool { return other.policy.Enabled }
 		if others := all.others(x.rule, enabled); len(others) > 0 {
-			return &client.Problem{What: fmt.Sprintf("%s also sends repositories of %s to %s", strings.Join(namesOf(others), ", "), name, address),
+			return &advice.Problem{What: fmt.Sprintf("%s also sends repositories of %s to %s", strings.Join(namesOf(others), ", "), name, address),
 				Hint: "Harbor would still put older images there. Replace them together: " + all.command(others, enabled)}
 		}
 		notes, _, err := x.replication.differences(ctx, x.rule)
@@ -183,7 +184,7 @@ func (all cutovers) check(ctx context.Context, yes bool) error {
 	if len(refusals) == 0 || yes {
 		return nil
 	}
-	return &client.Problem{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
+	return &advice.Problem{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
 }
 
 // others returns the rules that the command does not name, that match, and that overlap with a rule.
@@ -258,7 +259,7 @@ func (all cutovers) takeOver(ctx context.Context) error {
 	}
 	for _, x := range all {
 		req := &adminv1.TakeOverRequest{Rule: x.name, Sites: x.sites, Repositories: x.repositories}
-		if _, err := unary(ctx, func(ctx context.Context) (*adminv1.TakeOverResponse, error) { return x.fabric.TakeOver(ctx, req) }); err != nil {
+		if _, err := client.Call(ctx, x.fabric.TakeOver, req); err != nil {
 			return err
 		}
 	}

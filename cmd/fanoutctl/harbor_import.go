@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/atomicfile"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
@@ -55,7 +55,7 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			}
 			files, err := rules.ConvertInto(there, harbors)
 			if errors.Is(err, rules.ErrNoRules) {
-				return &client.Problem{What: err.Error(), Hint: "If other Harbors have the rules, give their addresses, too.", Err: err}
+				return &advice.Problem{What: err.Error(), Hint: "If other Harbors have the rules, give their addresses, too.", Err: err}
 			}
 			if err != nil {
 				return err
@@ -94,7 +94,7 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return doc, &client.Problem{What: path + " exists; it is not overwritten", Hint: "Choose another directory with --dir.", Err: err}
+			return doc, &advice.Problem{What: path + " exists; it is not overwritten", Hint: "Choose another directory with --dir.", Err: err}
 		}
 		doc.Files = append(doc.Files, view.ImportedFile{File: path, Site: f.Site, Group: f.Group, Registry: f.Registry, Rules: f.Rules, Notes: f.Notes})
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/rename"
@@ -38,9 +37,7 @@ type fabric struct {
 
 func readFabric(ctx context.Context, c *client.Client) (f fabric, err error) {
 	f.names = map[string][]rename.Rule{}
-	err = each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.TreeResponse], error) {
-		return c.Tree(ctx, &adminv1.TreeRequest{})
-	}, func(r *adminv1.TreeResponse) error {
+	err = client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
 		f.Tree = view.TreeOf(r)
 		for _, g := range r.GetGroups() {
 			for _, m := range g.GetMembers() {
@@ -155,17 +152,13 @@ func (r *replication) published(ctx context.Context) (*catalogv1.PublishSettings
 	if i < 0 {
 		return nil, nil
 	}
-	d, err := unary(ctx, func(ctx context.Context) (*adminv1.DescribeResponse, error) {
-		return r.agents.Describe(ctx, &adminv1.DescribeRequest{Name: "group/" + r.fabric.Groups[i].Group})
-	})
+	d, err := client.Call(ctx, r.agents.Describe, &adminv1.DescribeRequest{Name: "group/" + r.fabric.Groups[i].Group})
 	return d.GetSettings().GetPublish(), err
 }
 
 // readImages returns the images of headquarters.
 func readImages(ctx context.Context, c *client.Client) (refs []catalog.Ref, err error) {
-	err = each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {
-		return c.Images(ctx, &adminv1.ImagesRequest{})
-	}, func(r *adminv1.ImagesResponse) error {
+	err = client.Each(ctx, client.Silence, c.Images, &adminv1.ImagesRequest{}, func(r *adminv1.ImagesResponse) error {
 		ref, err := catalog.ParseRef(r.GetRef())
 		refs = append(refs, ref)
 		return err

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/atomicfile"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
@@ -127,7 +127,7 @@ func (s *harborSetup) chooseFile(x *robotAccount) error {
 	if x.robot != nil {
 		what = fmt.Sprintf("%s is not the password of %s", s.secretFile, x.robot.Name)
 	}
-	return &client.Problem{What: what, Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it."}
+	return &advice.Problem{What: what, Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it."}
 }
 
 // storeSecret writes the secret of an account to its file, and to that from which the agent reads it now. It reports whether
@@ -182,7 +182,7 @@ func (s *harborSetup) setUpHookSecret(ctx context.Context, projects []harbor.Pro
 			err = s.writeSecret(w.SecretFile, has)
 		}
 	case used != has:
-		return "", &client.Problem{What: fmt.Sprintf("%s is not the secret of the webhooks that the agent accepts", w.SecretFile),
+		return "", &advice.Problem{What: fmt.Sprintf("%s is not the secret of the webhooks that the agent accepts", w.SecretFile),
 			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it."}
 	}
 	return has, err

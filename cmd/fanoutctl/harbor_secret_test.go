@@ -13,7 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -274,7 +274,7 @@ func (m *setupMachine) checkSetup(running *config.Config, flags harborSetup, hid
 		}
 	}
 	if refused {
-		if problem := new(client.Problem); !errors.As(err, &problem) || !strings.Contains(problem.Hint, "--registry-password-file") {
+		if problem := new(advice.Problem); !errors.As(err, &problem) || !strings.Contains(problem.Hint, "--registry-password-file") {
 			t.Errorf("a file of somebody else: %v", err)
 		}
 		return

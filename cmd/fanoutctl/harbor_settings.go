@@ -12,7 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/yamledit"
 	"github.com/fanout-io/fanout/internal/atomicfile"
 	"github.com/fanout-io/fanout/internal/service"
@@ -142,5 +142,5 @@ func (s *harborSetup) writeConfig(settings []setting) error {
 }
 
 func (s *harborSetup) byHand(err error) error {
-	return &client.Problem{What: fmt.Sprintf("%s was not changed: %v", s.configFile, err), Hint: "Set these lines yourself.", Err: err}
+	return &advice.Problem{What: fmt.Sprintf("%s was not changed: %v", s.configFile, err), Hint: "Set these lines yourself.", Err: err}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -110,7 +110,7 @@ func (s *harborSetup) readConfig(env func(string) string, required bool) error {
 	s.text, err = bounded.ReadFile(s.configFile)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && (required || s.write):
-		return &client.Problem{What: s.configFile + " does not exist", Err: err,
+		return &advice.Problem{What: s.configFile + " does not exist", Err: err,
 			Hint: "Name the agent's configuration with --config. Without --config and --write, the command prints what to set elsewhere."}
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return err
@@ -236,7 +236,7 @@ func (s *harborSetup) checkFiles() error {
 // checkWritable returns an error if a secret can't be written to a file.
 func (s *harborSetup) checkWritable(file string) error {
 	if err := writableBeside(file); err != nil {
-		return &client.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --secrets-dir.", Err: err}
+		return &advice.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --secrets-dir.", Err: err}
 	}
 	return nil
 }
@@ -277,7 +277,7 @@ func (s *harborSetup) failedProject() error {
 	}
 	for _, p := range s.doc.Webhook.Projects {
 		if p.Error != "" {
-			return &client.Problem{What: "project " + p.Project + ": " + p.Error, Hint: "Run the command again: it continues where something is missing."}
+			return &advice.Problem{What: "project " + p.Project + ": " + p.Error, Hint: "Run the command again: it continues where something is missing."}
 		}
 	}
 	return nil

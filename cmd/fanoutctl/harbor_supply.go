@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -34,9 +35,7 @@ func (r *replication) describe(ctx context.Context, sites []string) error {
 	g.SetLimit(compareAtOnce)
 	for i, group := range open {
 		g.Go(func() (err error) {
-			answers[i], err = unary(ctx, func(ctx context.Context) (*adminv1.DescribeResponse, error) {
-				return r.agents.Describe(ctx, &adminv1.DescribeRequest{Name: "group/" + group})
-			})
+			answers[i], err = client.Call(ctx, r.agents.Describe, &adminv1.DescribeRequest{Name: "group/" + group})
 			return err
 		})
 	}

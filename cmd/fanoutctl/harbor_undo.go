@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -38,7 +39,7 @@ func (all cutovers) undo(ctx context.Context) error {
 	}
 	if len(replaced) > 0 {
 		if err := replaced.giveBack(ctx); err != nil {
-			if problem := new(client.Problem); !errors.As(err, &problem) { // that says it itself
+			if problem := new(advice.Problem); !errors.As(err, &problem) { // that says it itself
 				replaced.inHarbor().tellUnfinished("Run the command again.")
 			}
 			return err
@@ -76,7 +77,7 @@ func (all cutovers) checkUndo(x *cutover) error {
 	if len(names)+len(more) == 0 {
 		return nil
 	}
-	return &client.Problem{What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
+	return &advice.Problem{What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
 		strings.Join(append(names, more...), ", "), x.rule.policy.Name),
 		Hint: "Harbor and fanout would both deliver them. Undo them together: " + all.command(others, r.replaced, more...) + " --undo"}
 }
@@ -115,7 +116,7 @@ func (x *cutover) findTaken() {
 // end ends the takeover that has a name.
 func (x *cutover) end(ctx context.Context, name string) error {
 	req := &adminv1.TakeOverRequest{Rule: name, Undo: true}
-	_, err := unary(ctx, func(ctx context.Context) (*adminv1.TakeOverResponse, error) { return x.fabric.TakeOver(ctx, req) })
+	_, err := client.Call(ctx, x.fabric.TakeOver, req)
 	return err
 }
 
@@ -124,7 +125,7 @@ func (all cutovers) giveBack(ctx context.Context) error {
 	inHarbor := all.inHarbor()
 	for _, m := range all[0].replication.fabric.members() {
 		if m.Mode == "" && slices.ContainsFunc(inHarbor, func(x *cutover) bool { return slices.Contains(x.sites, m.Site) }) {
-			return &client.Problem{What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
+			return &advice.Problem{What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
 				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`}
 		}
 	}
@@ -148,7 +149,7 @@ func (all cutovers) giveBack(ctx context.Context) error {
 			return err
 		}
 		if x.waiting = waiting; len(waiting) > 0 && len(inHarbor) > 0 {
-			return &client.Problem{What: fmt.Sprintf("%s can't be reached, and may not know yet that Harbor has these repositories again; disabled until then: %s",
+			return &advice.Problem{What: fmt.Sprintf("%s can't be reached, and may not know yet that Harbor has these repositories again; disabled until then: %s",
 				strings.Join(waiting, ", "), strings.Join(inHarbor.names(), ", ")), Hint: "Run the command again when the sites are back.", Err: errors.New("unreachable")}
 		}
 	}
@@ -178,7 +179,7 @@ func (all cutovers) checkForeign() error {
 	if len(names) == 0 {
 		return nil
 	}
-	return &client.Problem{What: fmt.Sprintf("fanout still delivers these images in place of rules of other Harbors: %s; disabled until that ends: %s",
+	return &advice.Problem{What: fmt.Sprintf("fanout still delivers these images in place of rules of other Harbors: %s; disabled until that ends: %s",
 		strings.Join(names, ", "), strings.Join(all.names(), ", ")),
 		Hint: "Give them back, too, and then run this command again:\n  " + strings.Join(append(commands, all.command(nil, nil)+" --undo"), "\n  ")}
 }

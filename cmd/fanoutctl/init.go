@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/grouppath"
@@ -201,7 +201,7 @@ func (a *app) checkFlags(s *firstSite) error {
 	}
 	_, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
-		return &client.Problem{What: err.Error(), Hint: "The new site gets a context there. Fix the file, or move it away.", Err: err}
+		return &advice.Problem{What: err.Error(), Hint: "The new site gets a context there. Fix the file, or move it away.", Err: err}
 	}
 	return nil
 }
@@ -238,7 +238,7 @@ func (a *app) findAuthority(s *firstSite, chosen bool) error {
 				remove += " " + shell.Quote(name)
 			}
 		}
-		return &client.Problem{What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
+		return &advice.Problem{What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
 			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + remove}
 	}
 	return nil
@@ -285,11 +285,11 @@ func (s *firstSite) place() error {
 		start, _ = s.systemd.StartCommand()
 	}
 	if _, err := os.Lstat(s.file()); !errors.Is(err, fs.ErrNotExist) {
-		return &client.Problem{What: s.file() + " exists; it is not overwritten",
+		return &advice.Problem{What: s.file() + " exists; it is not overwritten",
 			Hint: "To start its agent, run: " + start + "\nFor another site, choose another directory with --dir.", Err: err}
 	}
 	if err := writable(s.Dir); err != nil {
-		return &client.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --dir.", Err: err}
+		return &advice.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --dir.", Err: err}
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/atomicfile"
@@ -69,7 +70,7 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	}
 	if s.systemd != nil {
 		if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
-			return &client.Problem{What: "preparing the service: " + err.Error(), Err: err,
+			return &advice.Problem{What: "preparing the service: " + err.Error(), Err: err,
 				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service."}
 		}
 	}
@@ -128,7 +129,7 @@ func (a *app) checkFirstSite(s *firstSite, text []byte) error {
 		err = agent.Check(cfg)
 	}
 	if err != nil {
-		return &client.Problem{What: err.Error(), Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.", Err: err}
+		return &advice.Problem{What: err.Error(), Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.", Err: err}
 	}
 	s.config = cfg
 	for _, doubt := range agent.Doubts(cfg) {
@@ -152,7 +153,7 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 		err = a.awaitAgent(ctx, s)
 	}
 	if err != nil {
-		return &client.Problem{What: "the site was created, but its agent does not answer: " + err.Error(),
+		return &advice.Problem{What: "the site was created, but its agent does not answer: " + err.Error(),
 			Hint: "To see why, run: journalctl -u " + service.Name, Err: err}
 	}
 	doc.Start, doc.Service = "", s.systemd.State(ctx)
@@ -164,9 +165,7 @@ func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 	a.flags.server, a.flags.context, a.flags.tls = s.FabricAddress(), "", s.certificate() // there may be no context
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); ; {
-			_, err := unary(ctx, func(ctx context.Context) (*adminv1.VersionResponse, error) {
-				return c.Version(ctx, &adminv1.VersionRequest{})
-			})
+			_, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 			if !client.Lost(err) || time.Since(began) > serviceTime {
 				return err
 			}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -114,9 +113,7 @@ func (a *app) events(ctx context.Context, of string, follow bool) error {
 		p.frame = nil
 		return a.persist(ctx, c, &came, p.note, func(ctx context.Context) error {
 			before := shown.Clone() // events up to here were shown before the connection was lost
-			return each(ctx, limit(follow), func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.EventsResponse], error) {
-				return c.Events(ctx, &adminv1.EventsRequest{Follow: follow, Of: of})
-			}, func(r *adminv1.EventsResponse) error {
+			return client.Each(ctx, limit(follow), c.Events, &adminv1.EventsRequest{Follow: follow, Of: of}, func(r *adminv1.EventsResponse) error {
 				came = true
 				if !before.Before(r) {
 					return nil
@@ -126,15 +123,4 @@ func (a *app) events(ctx context.Context, of string, follow bool) error {
 			})
 		})
 	})
-}
-
-// unary makes a call that must be answered soon.
-func unary[T any](ctx context.Context, call func(context.Context) (*T, error)) (*T, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, silence, errSilence)
-	defer cancel()
-	r, err := call(ctx)
-	if err != nil && errors.Is(context.Cause(ctx), errSilence) {
-		return nil, errSilence
-	}
-	return r, err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
@@ -106,10 +107,10 @@ func (a *app) savedLogin(t userconf.TLS, allow func(identity.ID) error) (*client
 	path := userconf.LoginPath(a.env, t.TrustDomain)
 	held, err := userconf.LoadLogin(path)
 	if err != nil {
-		return nil, &client.Problem{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
+		return nil, &advice.Problem{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
 	}
 	if held == nil {
-		return nil, &client.Problem{What: "you are not logged in to " + t.TrustDomain, Hint: "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.", Usage: true}
+		return nil, &advice.Problem{What: "you are not logged in to " + t.TrustDomain, Hint: "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.", Usage: true}
 	}
 	return client.NewLogin(t.CA, t.TrustDomain, allow, func(ctx context.Context) (string, error) { return validToken(ctx, path) })
 }
@@ -168,7 +169,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		if t.tls.Cert != "" {
 			what = "you use a certificate for " + t.server.String() + ", so no login is needed"
 		}
-		return &client.Problem{What: what, Usage: true,
+		return &advice.Problem{What: what, Usage: true,
 			Hint: "Set --server HOST:PORT, --tls-ca and --trust-domain without a certificate, or use a context that has them (fanoutctl config set)."}
 	}
 	if err := absolute(&f.conf.CAFile); err != nil {

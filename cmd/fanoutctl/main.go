@@ -15,7 +15,7 @@ import (
 	"syscall"
 	_ "time/tzdata" // for the time zones of plans, if the machine has no database
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/pasted"
 )
@@ -63,17 +63,13 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.text }
 
-var (
-	// errTimeout means that --timeout has passed.
-	errTimeout = errors.New("timed out")
-	// errSilence means that an agent is connected but doesn't respond.
-	errSilence = errors.New("no answer")
-)
+// errTimeout means that --timeout has passed.
+var errTimeout = errors.New("timed out")
 
 func (a *app) exitCode(ctx context.Context, err error) int {
 	var (
 		exit    *exitError
-		problem *client.Problem
+		problem *advice.Problem
 	)
 	switch {
 	case err == nil:
@@ -93,7 +89,7 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 func (a *app) complain(ctx context.Context, err error) {
 	var (
 		exit    *exitError
-		problem *client.Problem
+		problem *advice.Problem
 		hint    string
 	)
 	text := err.Error()

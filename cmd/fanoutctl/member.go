@@ -34,7 +34,7 @@ addresses. A member is pending until its agent joins, and gets its vote when it 
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
-				r, err := c.Members(ctx, &adminv1.MembersRequest{})
+				r, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
 				return view.MembersOf(r), err
 			})
 		},
@@ -57,7 +57,7 @@ You don't need this command to replace a dead machine by one with the same name 
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
-				r, err := c.AddMember(ctx, &adminv1.AddMemberRequest{Site: args[0], RaftAddress: args[1]})
+				r, err := client.Call(ctx, c.AddMember, &adminv1.AddMemberRequest{Site: args[0], RaftAddress: args[1]})
 				return view.MemberAdded{SchemaVersion: view.SchemaVersion, Member: view.MemberInfoOf(r.GetMember())}, err
 			})
 		},
@@ -81,7 +81,7 @@ dead one, is up.`,
 		ValidArgsFunction: a.completeMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
-				_, err := c.RemoveMember(ctx, &adminv1.RemoveMemberRequest{Site: args[0]})
+				_, err := client.Call(ctx, c.RemoveMember, &adminv1.RemoveMemberRequest{Site: args[0]})
 				return view.MemberRemoved{SchemaVersion: view.SchemaVersion, Site: args[0]}, err
 			})
 		},
@@ -105,7 +105,7 @@ leads only while no member has a working registry.`,
 				req.Site = args[0]
 			}
 			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
-				r, err := c.Lead(ctx, req)
+				r, err := client.Call(ctx, c.Lead, req)
 				return view.Lead{SchemaVersion: view.SchemaVersion, Site: r.GetSite()}, err
 			})
 		},
@@ -115,14 +115,11 @@ leads only while no member has a working registry.`,
 // memberCall makes a call and prints the result.
 func (a *app) memberCall(ctx context.Context, call func(context.Context, *client.Client) (texter, error)) error {
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		doc, err := unary(ctx, func(ctx context.Context) (*texter, error) {
-			doc, err := call(ctx, c)
-			return &doc, err
-		})
+		doc, err := call(ctx, c)
 		if err != nil {
 			return err
 		}
-		return a.print(*doc)
+		return a.print(doc)
 	})
 }
 

@@ -44,15 +44,13 @@ which it started; a change applies to the next one.`,
 }
 
 func plans(ctx context.Context, c *client.Client) ([]*catalogv1.StoredPlan, error) {
-	r, err := unary(ctx, func(ctx context.Context) (*adminv1.PlansResponse, error) {
-		return c.Plans(ctx, &adminv1.PlansRequest{})
-	})
+	r, err := client.Call(ctx, c.Plans, &adminv1.PlansRequest{})
 	return r.GetPlans(), err
 }
 
 func (a *app) setPlan(ctx context.Context, req *adminv1.SetPlanRequest) error {
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.SetPlanResponse, error) { return c.SetPlan(ctx, req) })
+		r, err := client.Call(ctx, c.SetPlan, req)
 		if err != nil {
 			return err
 		}

@@ -48,14 +48,12 @@ updates the tag. The first policy that matches a repository applies.`,
 }
 
 func policies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, error) {
-	r, err := unary(ctx, func(ctx context.Context) (*adminv1.PoliciesResponse, error) {
-		return c.Policies(ctx, &adminv1.PoliciesRequest{})
-	})
+	r, err := client.Call(ctx, c.Policies, &adminv1.PoliciesRequest{})
 	return r.GetPolicies(), err
 }
 
 func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.SetPoliciesRequest) error {
-	r, err := unary(ctx, func(ctx context.Context) (*adminv1.SetPoliciesResponse, error) { return c.SetPolicies(ctx, req) })
+	r, err := client.Call(ctx, c.SetPolicies, req)
 	if err != nil {
 		return err
 	}
@@ -189,7 +187,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 
 func (a *app) setFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) error {
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.SetFreezeResponse, error) { return c.SetFreeze(ctx, req) })
+		r, err := client.Call(ctx, c.SetFreeze, req)
 		if err != nil {
 			return err
 		}

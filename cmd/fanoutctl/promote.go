@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/docs/schemas"
@@ -219,7 +220,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
-			return &client.Problem{What: c.Explain(err).Error(), Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list", Err: err}
+			return &advice.Problem{What: c.Explain(err).Error(), Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list", Err: err}
 		}
 		if err != nil {
 			return err
@@ -245,9 +246,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 }
 
 func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
-	return unary(ctx, func(ctx context.Context) (*adminv1.StartRolloutResponse, error) {
-		return c.StartRollout(a.traced(ctx), req)
-	})
+	return client.Call(a.traced(ctx), c.StartRollout, req)
 }
 
 // pin sets the digests that were shown, so that the rollout ignores later pushes.
@@ -314,5 +313,5 @@ func (a *app) confirm(ctx context.Context, question, otherwise string) error {
 	if word = strings.ToLower(word); word == "y" || word == "yes" {
 		return nil
 	}
-	return &client.Problem{What: otherwise, Err: errNo}
+	return &advice.Problem{What: otherwise, Err: errNo}
 }

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -176,9 +176,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, ref string, wait
 		}
 	}()
 	once := func(ctx context.Context) error {
-		return each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
-			return c.Publish(a.traced(ctx), &adminv1.PublishRequest{Ref: ref, Wait: wait})
-		}, func(r *adminv1.PublishResponse) error {
+		return client.Each(a.traced(ctx), 0, c.Publish, &adminv1.PublishRequest{Ref: ref, Wait: wait}, func(r *adminv1.PublishResponse) error {
 			came = wait && r.GetRevision() > 0
 			p.last = r
 			update(r)
@@ -223,9 +221,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, ref string, wait
 // askWhere returns the state at each site, or nil if that fails.
 func askWhere(ctx context.Context, c *client.Client, ref string) *[]view.Site {
 	var sites *[]view.Site
-	err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.WhereResponse], error) {
-		return c.Where(ctx, &adminv1.WhereRequest{Ref: ref})
-	}, func(r *adminv1.WhereResponse) error {
+	err := client.Each(ctx, client.Silence, c.Where, &adminv1.WhereRequest{Ref: ref}, func(r *adminv1.WhereResponse) error {
 		if s := view.SitesOf(r.GetSites()); r.GetNoRoot() == "" {
 			sites = &s
 		}
@@ -306,7 +302,7 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 	case p.err == nil:
 		return exitOK, "", ""
 	case !errors.Is(p.err, errTimeout):
-		var problem *client.Problem
+		var problem *advice.Problem
 		if errors.As(p.err, &problem) {
 			hint = problem.Hint
 		}

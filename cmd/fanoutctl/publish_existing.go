@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -69,9 +68,7 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 	refs = []string{}
 	err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
-		err := each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
-			return c.Publish(ctx, &adminv1.PublishRequest{Existing: true, Repositories: patterns})
-		}, func(r *adminv1.PublishResponse) error {
+		err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Existing: true, Repositories: patterns}, func(r *adminv1.PublishResponse) error {
 			if done, message = r.GetDone(), r.GetMessage(); r.GetRef() != "" {
 				refs = append(refs, r.GetRef())
 			}

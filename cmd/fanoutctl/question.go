@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 )
 
@@ -67,7 +67,7 @@ func (a *app) question(ctx context.Context, text, otherwise string, valid func(s
 		line, err := a.readLine(ctx)
 		if errors.Is(err, io.EOF) {
 			fmt.Fprintln(a.stderr)
-			err = &client.Problem{What: "the question has no answer, so nothing was changed", Err: err}
+			err = &advice.Problem{What: "the question has no answer, so nothing was changed", Err: err}
 		}
 		if err != nil {
 			return "", err

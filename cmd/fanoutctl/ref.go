@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/grpc"
-
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -34,7 +33,7 @@ func untaggedRef(text string) (ref string, tagged bool, err error) {
 		_, _, err = registry.ParseRef(pasted.Join(whole, p.Tag, ""))
 	}
 	if err != nil {
-		return "", false, &client.Problem{What: err.Error(), Hint: "Write REPOSITORY:TAG, such as team/app:1.4.", Usage: true, Err: err}
+		return "", false, &advice.Problem{What: err.Error(), Hint: "Write REPOSITORY:TAG, such as team/app:1.4.", Usage: true, Err: err}
 	}
 	return p.String(), tagged || p.Page, nil
 }
@@ -64,9 +63,7 @@ func (a *app) where(ctx context.Context, c *client.Client, ref string, tagged, w
 			}
 		}
 	}
-	return each(ctx, limit(watch), func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.WhereResponse], error) {
-		return c.Where(ctx, req)
-	}, func(r *adminv1.WhereResponse) error {
+	return client.Each(ctx, limit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
 		if err := show(view.WhereOf(r)); err != nil {
 			return err
 		}
@@ -95,9 +92,7 @@ func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Ima
 
 func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) (view.Images, error) {
 	doc := view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}
-	err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {
-		return c.Images(ctx, req)
-	}, func(r *adminv1.ImagesResponse) error {
+	err := client.Each(ctx, client.Silence, c.Images, req, func(r *adminv1.ImagesResponse) error {
 		doc.Images = append(doc.Images, view.ImageOf(r))
 		return nil
 	})

@@ -37,7 +37,7 @@ A site of headquarters has the authority, too. If it was stolen, then replace th
 				return wrongUsage(`"`+args[0]+`" is neither site nor user`, "To see examples, run: "+cmd.CommandPath()+" --help")
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.RevokeResponse, error) { return c.Revoke(ctx, req) })
+				r, err := client.Call(ctx, c.Revoke, req)
 				if err != nil {
 					return err
 				}

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -80,9 +80,7 @@ func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv
 }
 
 func eachRollouts(ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error) error {
-	return each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.RolloutsResponse], error) {
-		return c.Rollouts(ctx, req)
-	}, f)
+	return client.Each(ctx, client.Silence, c.Rollouts, req, f)
 }
 
 // oneRollout converts the response about one rollout.
@@ -94,7 +92,7 @@ func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 			return doc, nil
 		}
 	}
-	return view.Rollout{}, &client.Problem{What: "rollout " + screen.Clean(id) + " does not exist", Hint: "To list the rollouts, run: fanoutctl rollout list"}
+	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist", Hint: "To list the rollouts, run: fanoutctl rollout list"}
 }
 
 func (a *app) rolloutShowCommand() *cobra.Command {
@@ -166,9 +164,7 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, documents
 		fmt.Fprintln(a.stderr, screen.Clean(text))
 	}
 	err := explain(ctx, c, a.persist(ctx, c, &came, note, func(ctx context.Context) error {
-		err := each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.RolloutsResponse], error) {
-			return c.Rollouts(ctx, &adminv1.RolloutsRequest{Id: id, Watch: true})
-		}, func(r *adminv1.RolloutsResponse) error {
+		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, func(r *adminv1.RolloutsResponse) error {
 			doc, err := oneRollout(r, id)
 			if err != nil {
 				return err

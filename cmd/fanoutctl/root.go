@@ -11,16 +11,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
 )
-
-// silence is how long a connected agent may take to respond.
-const silence = 30 * time.Second
 
 // app has the state that all commands share.
 type app struct {
@@ -288,8 +286,8 @@ func explain(ctx context.Context, c *client.Client, err error) error {
 	if err == nil {
 		return nil
 	}
-	if errors.Is(err, errSilence) {
-		return &client.Problem{What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), silence), Hint: "It may be overloaded or stuck. Check its log.", Err: err}
+	if errors.Is(err, client.ErrSilence) {
+		return &advice.Problem{What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.Silence), Hint: "It may be overloaded or stuck. Check its log.", Err: err}
 	}
 	err = c.Explain(err)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
@@ -304,58 +302,19 @@ func explain(ctx context.Context, c *client.Client, err error) error {
 	return err
 }
 
-// each calls f for each message of a stream. If a message takes longer than limit, it returns errSilence; 0
-// means no limit.
-func each[T any](ctx context.Context, limit time.Duration, open func(context.Context) (grpc.ServerStreamingClient[T], error), f func(*T) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	if limit > 0 {
-		timer := time.AfterFunc(limit, func() { cancel(errSilence) })
-		defer timer.Stop()
-		inner := f
-		f = func(m *T) error {
-			timer.Stop() // don't count the time that f takes
-			defer timer.Reset(limit)
-			return inner(m)
-		}
-	}
-	silent := func(err error) error {
-		if errors.Is(context.Cause(ctx), errSilence) {
-			return errSilence
-		}
-		return err
-	}
-	stream, err := open(ctx)
-	if err != nil {
-		return silent(err)
-	}
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return silent(err)
-		}
-		if err := f(m); err != nil {
-			return err
-		}
-	}
-}
-
 // retryMost is the longest wait before connecting again.
 const retryMost = 5 * time.Second
 
 // persist calls once again each time the connection is lost, provided that the agent has responded before.
 // Otherwise it returns the error.
 func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost func(reason string), once func(context.Context) error) error {
-	wait := retryMost / 10
+	pause := retryMost / 10
 	ever := false
 	for {
 		*came = false
 		err := once(ctx)
 		if *came {
-			ever, wait = true, retryMost/10
+			ever, pause = true, retryMost/10
 		}
 		if err == nil || !ever || !client.Lost(err) {
 			return err
@@ -364,14 +323,10 @@ func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost fu
 			return context.Cause(ctx) // not that the connection was lost when the time was over
 		}
 		lost(c.Explain(err).Error() + "; retrying")
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if wait.For(ctx, pause) != nil {
 			return context.Cause(ctx)
 		}
-		wait = min(2*wait, retryMost)
+		pause = min(2*pause, retryMost)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -284,9 +283,7 @@ func (r *replication) pendingAt(ctx context.Context, sites []string) (map[string
 	for i, site := range sites {
 		g.Go(func() error {
 			arrived := uint64(0)
-			return each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.PendingResponse], error) {
-				return r.agents.Pending(ctx, &adminv1.PendingRequest{Site: site, All: true})
-			}, func(p *adminv1.PendingResponse) error {
+			return client.Each(ctx, client.Silence, r.agents.Pending, &adminv1.PendingRequest{Site: site, All: true}, func(p *adminv1.PendingResponse) error {
 				listed := len(p.GetRefs())
 				r.lookNow(ctx, p)
 				arrived += uint64(listed - len(p.GetRefs()))
@@ -319,7 +316,7 @@ func (r *replication) lookNow(ctx context.Context, p *adminv1.PendingResponse) {
 	if len(req.GetRefs()) == 0 {
 		return
 	}
-	answer, err := unary(ctx, func(ctx context.Context) (*adminv1.ReceiptsResponse, error) { return r.agents.Receipts(ctx, req) })
+	answer, err := client.Call(ctx, r.agents.Receipts, req)
 	if err != nil {
 		return
 	}

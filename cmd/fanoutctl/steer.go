@@ -227,7 +227,7 @@ func (s steer) question(r view.Rollout) string {
 }
 
 func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest) error {
-	r, err := unary(ctx, func(ctx context.Context) (*adminv1.SteerRolloutResponse, error) { return c.SteerRollout(ctx, req) })
+	r, err := client.Call(ctx, c.SteerRollout, req)
 	if err != nil {
 		return err
 	}

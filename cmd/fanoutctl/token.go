@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
@@ -70,7 +71,7 @@ const startTime = 10 * time.Second
 func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
 	began, said := time.Now(), false
 	for {
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.CreateTokenResponse, error) { return c.CreateToken(ctx, req) })
+		r, err := client.Call(ctx, c.CreateToken, req)
 		if !client.Lost(err) || time.Since(began) > startTime {
 			return r, err
 		}
@@ -102,9 +103,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 }
 
 func listTokens(ctx context.Context, c *client.Client) (*adminv1.TokensResponse, error) {
-	return unary(ctx, func(ctx context.Context) (*adminv1.TokensResponse, error) {
-		return c.Tokens(ctx, &adminv1.TokensRequest{})
-	})
+	return client.Call(ctx, c.Tokens, &adminv1.TokensRequest{})
 }
 
 func (a *app) tokenDeleteCommand() *cobra.Command {
@@ -123,14 +122,13 @@ remove".`,
 					if join.TokenID(t.GetKey()) != args[0] {
 						continue
 					}
-					if _, err := unary(ctx, func(ctx context.Context) (*adminv1.DeleteTokenResponse, error) {
-						return c.DeleteToken(ctx, &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: t.GetGroup()})
-					}); err != nil {
+					req := &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: t.GetGroup()}
+					if _, err := client.Call(ctx, c.DeleteToken, req); err != nil {
 						return err
 					}
 					return a.print(view.DeletedToken{SchemaVersion: view.SchemaVersion, ID: args[0]})
 				}
-				return &client.Problem{What: "there is no token " + args[0] + "; it may have ended", Hint: "To list the tokens, run: fanoutctl token list"}
+				return &advice.Problem{What: "there is no token " + args[0] + "; it may have ended", Hint: "To list the tokens, run: fanoutctl token list"}
 			})
 		},
 	}

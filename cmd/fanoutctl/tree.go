@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -61,9 +60,7 @@ this agent knows itself, and the exit code is 1.`,
 			}
 			noted := false
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				return each(ctx, limit(watch), func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.TreeResponse], error) {
-					return c.Tree(ctx, req)
-				}, func(r *adminv1.TreeResponse) error {
+				return client.Each(ctx, limit(watch), c.Tree, req, func(r *adminv1.TreeResponse) error {
 					shown.Tree = view.TreeOf(r)
 					if top := shown.Groups; !noted && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
 						noted = true
@@ -173,7 +170,7 @@ func limit(watch bool) time.Duration {
 	if watch {
 		return 0
 	}
-	return silence
+	return client.Silence
 }
 
 // most is for commands with any number of arguments.

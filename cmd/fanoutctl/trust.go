@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/trust"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -103,7 +103,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	}
 	for _, name := range []string{rootKeyFile, rootPublicFile, signingKeyFile} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
-			return view.SigningKeys{}, &client.Problem{What: filepath.Join(dir, name) + " exists; it is not overwritten",
+			return view.SigningKeys{}, &advice.Problem{What: filepath.Join(dir, name) + " exists; it is not overwritten",
 				Hint: "To replace the signing key, run fanoutctl trust rotate.", Err: err}
 		}
 	}

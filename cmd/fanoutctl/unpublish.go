@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -76,9 +77,7 @@ headquarters shows the tag again, and the command says which sites need a promot
 				return err
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.UndoResponse, error) {
-					return c.Undo(a.traced(ctx), &adminv1.UndoRequest{Ref: ref})
-				})
+				r, err := client.Call(a.traced(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
 				if err != nil {
 					return err
 				}
@@ -96,9 +95,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 				return err
 			}
 		}
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.UnpublishResponse, error) {
-			return c.Unpublish(a.traced(ctx), &adminv1.UnpublishRequest{Ref: ref})
-		})
+		r, err := client.Call(a.traced(ctx), c.Unpublish, &adminv1.UnpublishRequest{Ref: ref})
 		if err != nil {
 			return err
 		}
@@ -134,7 +131,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 // confirmUnpublish asks before a tag disappears where people use it. If no site shows it, there is nothing to ask.
 func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string) error {
 	if id := underRollout(ctx, c, ref); id != "" {
-		return &client.Problem{What: fmt.Sprintf("%s is under rollout %s", ref, id),
+		return &advice.Problem{What: fmt.Sprintf("%s is under rollout %s", ref, id),
 			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id}
 	}
 	sites := askWhere(ctx, c, ref)

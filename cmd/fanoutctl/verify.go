@@ -6,7 +6,6 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -79,9 +78,7 @@ func verifyExit(doc *view.Verify) error {
 // verify makes the call and collects the messages.
 func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (*view.Verify, error) {
 	doc := &view.Verify{SchemaVersion: view.SchemaVersion, Sites: []view.VerifiedSite{}}
-	err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.VerifyResponse], error) {
-		return c.Verify(ctx, req)
-	}, func(m *adminv1.VerifyResponse) error {
+	err := client.Each(ctx, client.Silence, c.Verify, req, func(m *adminv1.VerifyResponse) error {
 		if p := m.GetProgress(); p != nil {
 			a.verifyProgress(m.GetSite(), p)
 			return nil
@@ -132,9 +129,7 @@ func (a *app) completeSites(most int) completer {
 // oneTree returns the current tree.
 func oneTree(ctx context.Context, c *client.Client) (*adminv1.TreeResponse, error) {
 	var tree *adminv1.TreeResponse
-	err := each(ctx, silence, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.TreeResponse], error) {
-		return c.Tree(ctx, &adminv1.TreeRequest{})
-	}, func(t *adminv1.TreeResponse) error {
+	err := client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
 		tree = t
 		return partly(false, t.GetNoRoot())
 	})

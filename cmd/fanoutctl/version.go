@@ -34,7 +34,7 @@ and the exit code is still 0.`,
 				Client: view.ClientVersion{Version: clientVersion(), Go: runtime.Version(),
 					Platform: runtime.GOOS + "/" + runtime.GOARCH},
 			}
-			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, errSilence)
+			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrSilence)
 			defer cancel()
 			err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 				r, err := c.Version(ctx, &adminv1.VersionRequest{})

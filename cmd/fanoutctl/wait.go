@@ -6,8 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"google.golang.org/grpc"
-
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -73,9 +72,7 @@ func (a *app) awaitGone(ctx context.Context, c *client.Client, ref string, revis
 	came := false
 	over := errors.New("over")
 	err := a.persist(ctx, c, &came, note, func(ctx context.Context) error {
-		return each(ctx, 0, func(ctx context.Context) (grpc.ServerStreamingClient[adminv1.WhereResponse], error) {
-			return c.Where(ctx, &adminv1.WhereRequest{Ref: ref, Watch: true})
-		}, func(w *adminv1.WhereResponse) error {
+		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(w *adminv1.WhereResponse) error {
 			came = true
 			switch {
 			case w.GetNoRoot() != "":
@@ -119,7 +116,7 @@ func goneVerdict(ref string, r *adminv1.UnpublishResponse, last *adminv1.WhereRe
 	case errors.Is(err, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + some + "deletion at the others continues", hint: where}
 	}
-	var problem *client.Problem
+	var problem *advice.Problem
 	hint := ""
 	if errors.As(err, &problem) {
 		hint = problem.Hint

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -49,9 +50,7 @@ suggested).`,
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				findPushes(ctx, c, ref)
-				r, err := unary(ctx, func(ctx context.Context) (*adminv1.WhyResponse, error) {
-					return c.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
-				})
+				r, err := client.Call(ctx, c.Why, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
 				if err != nil {
 					return err
 				}
@@ -94,19 +93,15 @@ once, unless you use --watch.`,
 // top shows the transfers once, or again and again.
 func (a *app) top(ctx context.Context, c *client.Client, again bool, show func(texter) error) error {
 	for {
-		r, err := unary(ctx, func(ctx context.Context) (*adminv1.TopResponse, error) { return c.Top(ctx, &adminv1.TopRequest{}) })
+		r, err := client.Call(ctx, c.Top, &adminv1.TopRequest{})
 		if err != nil {
 			return err
 		}
 		if err := show(view.TopOf(r)); err != nil || !again {
 			return err
 		}
-		t := time.NewTimer(topEvery)
-		select {
-		case <-ctx.Done():
-			t.Stop()
-			return ctx.Err()
-		case <-t.C:
+		if err := wait.For(ctx, topEvery); err != nil {
+			return err
 		}
 	}
 }

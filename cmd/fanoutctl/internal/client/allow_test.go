@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -54,7 +55,7 @@ func TestClient_OtherGroup(t *testing.T) {
 	}
 	defer c.Close()
 	_, err = c.Version(t.Context(), &adminv1.VersionRequest{})
-	var problem *client.Problem
+	var problem *advice.Problem
 	if err = c.Explain(err); !errors.As(err, &problem) || !strings.Contains(problem.What, "is of group hq/gd, and the one before was of hq") ||
 		!strings.Contains(problem.Hint, "known_agents") {
 		t.Errorf("%+v", err)

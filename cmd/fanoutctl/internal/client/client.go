@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -149,7 +150,7 @@ func New(cfg Config) (*Client, error) {
 		cfg.ConnectTimeout = ConnectTimeout
 	}
 	if cfg.plain() && !cfg.Server.Loopback() {
-		return nil, &Problem{
+		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", cfg.Server),
 			Hint:  "Set --tls-cert, --tls-key, --tls-ca and --trust-domain, or use a context that has them (fanoutctl config set).",
 			Usage: true,

@@ -12,34 +12,23 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/identity"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 var errNotLoopback = errors.New("not a loopback address")
-
-// Problem is an error for users: what is wrong, and what to do about it.
-type Problem struct {
-	What  string
-	Hint  string // full sentences; may be empty
-	Usage bool   // it is a usage error
-	Err   error
-}
-
-func (p *Problem) Error() string { return p.What }
-func (p *Problem) Unwrap() error { return p.Err }
 
 // Lost reports whether the connection was lost or failed, so that a retry may help.
 func Lost(err error) bool { return status.Code(unwrapStatus(err)) == codes.Unavailable }
 
 // unwrapStatus returns the gRPC error in a Problem.
 func unwrapStatus(err error) error {
-	var p *Problem
+	var p *advice.Problem
 	if errors.As(err, &p) && p.Err != nil {
 		return p.Err
 	}
@@ -48,7 +37,7 @@ func unwrapStatus(err error) error {
 
 // Explain converts the error of a call to a Problem. Other errors are returned unchanged.
 func (c *Client) Explain(err error) error {
-	var p *Problem
+	var p *advice.Problem
 	if err == nil || errors.As(err, &p) {
 		return err
 	}
@@ -58,7 +47,7 @@ func (c *Client) Explain(err error) error {
 	}
 	server := c.cfg.Server.String()
 	message := screen.Clean(st.Message())
-	problem := func(what, hint string) error { return &Problem{What: what, Hint: hint, Err: err} }
+	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	for _, d := range st.Details() {
 		if t, ok := d.(*treev1.Trouble); ok && t.GetMend() != "" {
 			return problem(message, "What to do: "+screen.Clean(t.GetMend())) // the agent knows what to do
@@ -68,9 +57,9 @@ func (c *Client) Explain(err error) error {
 	case codes.Unavailable:
 		return c.unreachable(server, err)
 	case codes.Canceled:
-		return &Problem{What: "the agent at " + server + " canceled the request: " + message, Err: errors.Join(context.Canceled, err)}
+		return &advice.Problem{What: "the agent at " + server + " canceled the request: " + message, Err: errors.Join(context.Canceled, err)}
 	case codes.DeadlineExceeded:
-		return &Problem{What: "the agent at " + server + " timed out: " + message, Err: errors.Join(context.DeadlineExceeded, err)}
+		return &advice.Problem{What: "the agent at " + server + " timed out: " + message, Err: errors.Join(context.DeadlineExceeded, err)}
 	case codes.Unimplemented:
 		return problem("the agent at "+server+" does not support this command: "+message, "It may be older than fanoutctl; to compare the versions, run: fanoutctl version")
 	case codes.Unauthenticated:
@@ -90,7 +79,7 @@ func (c *Client) Explain(err error) error {
 
 // unreachable describes a call that got no answer, or that the agent can't answer now.
 func (c *Client) unreachable(server string, err error) error {
-	problem := func(what, hint string) error { return &Problem{What: what, Hint: hint, Err: err} }
+	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	said := screen.Clean(wording.Of(err))
 	var call *callerr.Error
 	if !errors.As(err, &call) || call.Answered() || errors.Is(call.Cause(), callerr.ErrLost) {
@@ -134,7 +123,7 @@ func (c *Client) unreachable(server string, err error) error {
 	case isTimeout(cause):
 		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, c.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
-		return &Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key, --tls-ca and --trust-domain.", Usage: true, Err: err}
+		return &advice.Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key, --tls-ca and --trust-domain.", Usage: true, Err: err}
 	}
 	return problem("can't reach the agent at "+server+": "+said, "Check that fanoutd is running there and that no other program uses that address.")
 }

@@ -1,0 +1,70 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+)
+
+// Silence is how long a connected agent may take to respond.
+const Silence = 30 * time.Second
+
+// ErrSilence means that an agent is connected but doesn't respond.
+var ErrSilence = errors.New("no answer")
+
+// Call calls a method of the agent. It returns ErrSilence if the answer takes longer than Silence.
+func Call[Req, Resp any](ctx context.Context,
+	method func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
+) (*Resp, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, Silence, ErrSilence)
+	defer cancel()
+	r, err := method(ctx, req)
+	return r, silent(ctx, err)
+}
+
+// Each calls a method that answers with a stream, and calls f for each message. It returns ErrSilence if a
+// message takes longer than limit; 0 means no limit.
+func Each[Req, Resp any](ctx context.Context, limit time.Duration,
+	method func(context.Context, *Req, ...grpc.CallOption) (grpc.ServerStreamingClient[Resp], error), req *Req,
+	f func(*Resp) error,
+) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if limit > 0 {
+		timer := time.AfterFunc(limit, func() { cancel(ErrSilence) })
+		defer timer.Stop()
+		inner := f
+		f = func(m *Resp) error {
+			timer.Stop() // don't count the time that f takes
+			defer timer.Reset(limit)
+			return inner(m)
+		}
+	}
+	stream, err := method(ctx, req)
+	if err != nil {
+		return silent(ctx, err)
+	}
+	for {
+		m, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return silent(ctx, err)
+		}
+		if err := f(m); err != nil {
+			return err
+		}
+	}
+}
+
+// silent replaces the error of a call that was canceled because the agent did not respond.
+func silent(ctx context.Context, err error) error {
+	if err != nil && errors.Is(context.Cause(ctx), ErrSilence) {
+		return ErrSilence
+	}
+	return err
+}
