@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -101,7 +101,7 @@ func (a *app) verifyProgress(site string, p *adminv1.VerifyProgress) {
 	}
 	text := fmt.Sprintf("%s: %d of %s %s", screen.Clean(site), p.GetRefs(), view.Plural(int(p.GetRefsTotal()), "ref"), what)
 	if n := p.GetBytes(); n > 0 {
-		text += ", " + humanize.IBytes(uint64(n)) + " read"
+		text += ", " + phrase.Bytes(n) + " read"
 	}
 	fmt.Fprintln(a.stderr, text)
 }

@@ -72,3 +72,13 @@ func FromHex(sum string) string {
 	}
 	return prefix256 + sum
 }
+
+// Short returns the beginning of a digest, which is enough for a person to recognize it.
+func Short(s string) string {
+	const digits = 12
+	algorithm, sum, _ := strings.Cut(s, ":")
+	if len(sum) <= digits {
+		return s
+	}
+	return algorithm + ":" + sum[:digits]
+}

@@ -17,6 +17,9 @@ func TestDigest(t *testing.T) {
 		if !digests.Valid(d) || digests.Of([]byte("abc"), d) != d || digests.FromHex(digests.Hex(d)) != d {
 			t.Errorf("%s: valid %v, of its content %s", d, digests.Valid(d), digests.Of([]byte("abc"), d))
 		}
+		if got := digests.Short(d); got != d[:19] || digests.Short(got) != got || digests.Short("") != "" {
+			t.Errorf("%s is shortened to %s", d, got)
+		}
 		for _, bad := range []string{d[1:], d[:len(d)-1], d + "0", strings.ToUpper(d), d[:10] + "/" + d[11:],
 			strings.Replace(d, ":", "-", 1), d[:7]} {
 			if digests.Valid(bad) {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"golang.org/x/oauth2"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // ErrNoDeviceFlow means that the issuer can't log in a machine without a browser.
@@ -61,7 +63,7 @@ func (p *Provider) Finish(ctx context.Context, a *Attempt, answer url.Values) (T
 		return Tokens{}, nil, refuse("this answer belongs to another login; log in again")
 	}
 	if code := answer.Get("error"); code != "" {
-		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, clip(code+" "+answer.Get("error_description")))
+		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+answer.Get("error_description"), maxName))
 	}
 	t, err := a.conf.Exchange(p.with(ctx), answer.Get("code"), oauth2.VerifierOption(a.verifier))
 	if err != nil {
@@ -155,7 +157,7 @@ func (p *Provider) failure(err error) error {
 		if reason == "" {
 			reason = answer.Response.Status
 		}
-		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, clip(reason+" "+answer.ErrorDescription))
+		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, phrase.Clip(reason+" "+answer.ErrorDescription, maxName))
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }

@@ -14,6 +14,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/coreos/go-oidc/v3/oidc"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 const (
@@ -71,8 +73,8 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: algorithms, Now: p.cfg.Now})
 	id, err := verifier.Verify(ctx, token)
 	if why := m.unusable[says.key]; err != nil && why != nil && says.Issuer == p.cfg.Issuer && !m.has(says.key) {
-		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", clip(says.key),
-			clip(why.Error()), useSupportedKey)
+		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", phrase.Clip(says.key, maxName),
+			phrase.Clip(why.Error(), maxName), useSupportedKey)
 	}
 	if err != nil {
 		return nil, p.explain(says, err)
@@ -123,21 +125,14 @@ func (p *Provider) explain(says *claims, err error) error {
 	var ended *oidc.TokenExpiredError
 	switch {
 	case says.Issuer != p.cfg.Issuer:
-		return refuse("this login is from %q, and only %s is trusted here; log in again", clip(says.Issuer), p.cfg.Issuer)
+		return refuse("this login is from %q, and only %s is trusted here; log in again", phrase.Clip(says.Issuer, maxName), p.cfg.Issuer)
 	case errors.As(err, &ended):
 		return refuse("this login ended at %s; log in again", ended.Expiry.UTC().Format(time.RFC3339))
 	case says.Audience != p.cfg.ClientID && !slices.Contains(list, any(p.cfg.ClientID)):
-		return refuse("this login is for the application %s, not for %s; log in again", clip(audience), p.cfg.ClientID)
+		return refuse("this login is for the application %s, not for %s; log in again", phrase.Clip(audience, maxName), p.cfg.ClientID)
 	}
 	return refuse("%s has not signed this login, or not for now; log in again, and compare the clocks (%s)",
-		p.cfg.Issuer, clip(strings.TrimPrefix(err.Error(), "oidc: ")))
-}
-
-func clip(s string) string {
-	if len(s) > maxName {
-		return strings.ToValidUTF8(s[:maxName], "") + "…"
-	}
-	return s
+		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxName))
 }
 
 func (p *Provider) person(id *oidc.IDToken) (*Person, error) {
@@ -179,7 +174,7 @@ func (p *Provider) name(all map[string]any) (string, error) {
 		}
 		if verified, there := all["email_verified"]; claim == "email" && there && verified != true && verified != "true" {
 			return "", refuse("%s has not verified that %s is your address; verify it there, and log in again",
-				p.cfg.Issuer, clip(name))
+				p.cfg.Issuer, phrase.Clip(name, maxName))
 		}
 		if len(name) > maxName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 			return "", refuse("the name in the claim %s is too long, or has invisible characters", claim)

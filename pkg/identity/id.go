@@ -7,6 +7,8 @@ import (
 
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // Limits of names. X.509 has none, but logs, metrics and file names do.
@@ -167,10 +169,4 @@ func parseTrustDomain(name string) (spiffeid.TrustDomain, error) {
 }
 
 // clip limits how much text from a peer appears in messages.
-func clip(s string) string {
-	const most = 300
-	if len(s) <= most {
-		return s
-	}
-	return s[:most] + "…"
-}
+func clip(s string) string { return phrase.Clip(s, 300) }

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/atomicfile"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -196,10 +197,8 @@ func again[T any](ctx context.Context, e *Enrollment, ask func(context.Context) 
 		if e.Waiting != nil {
 			e.Waiting(err)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.For(ctx, retryEvery) != nil {
 			return res, err
-		case <-time.After(retryEvery):
 		}
 	}
 }

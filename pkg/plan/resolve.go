@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -220,10 +221,4 @@ func labelsText(labels map[string]string) string {
 }
 
 // list joins names, and shortens a long list.
-func list(paths []string) string {
-	const most = 20
-	if len(paths) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(paths[:most], ", "), len(paths)-most)
-	}
-	return strings.Join(paths, ", ")
-}
+func list(paths []string) string { return phrase.List(paths, 20) }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // maxName is the largest length of names, labels and addresses in bytes. The catalog has the same limit.
@@ -69,13 +71,7 @@ func (v value) shown() string {
 }
 
 // quote quotes a text from a file, and shortens a long one.
-func quote(s string) string {
-	const most = 80
-	if len(s) > most {
-		s = strings.ToValidUTF8(s[:most], "") + "…"
-	}
-	return strconv.Quote(s)
-}
+func quote(s string) string { return strconv.Quote(phrase.Clip(s, 80)) }
 
 type pair struct {
 	name string

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // claim finds or creates the entry and makes the caller its writer.
@@ -73,7 +75,7 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []dropped, err 
 	if need > 0 {
 		return nil, fmt.Errorf("%w: %s needs %s, but %s of %s are in use, and too little of that can be "+
 			"evicted because it is being read or received",
-			ErrSpoolFull, digest, inWords(size), inWords(sp.used), inWords(sp.limit))
+			ErrSpoolFull, digest, phrase.Bytes(size), phrase.Bytes(sp.used), phrase.Bytes(sp.limit))
 	}
 	for _, e := range victims {
 		trash = append(trash, sp.dropLocked(e, errEvicted)...)

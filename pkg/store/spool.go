@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dustin/go-humanize"
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // PieceSize is the unit in which a blob is written, checked and resumed. The last piece of a blob may be
@@ -111,7 +111,7 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	}
 	if size > sp.limit {
 		return nil, fmt.Errorf("%w: %s has %s (%d bytes), the whole spool %s (%d)", ErrTooLarge, digest,
-			inWords(size), size, inWords(sp.limit), sp.limit)
+			phrase.Bytes(size), size, phrase.Bytes(sp.limit), sp.limit)
 	}
 	if err := sp.ensureVerified(k, digest); err != nil {
 		return nil, err
@@ -271,6 +271,3 @@ func (sp *Spool) close() {
 		e.prepareMu.Unlock()
 	}
 }
-
-// inWords formats a number of bytes for people, who see these errors.
-func inWords(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // maxWindow bounds the space that one window takes in the spool.
@@ -52,7 +53,7 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 		changed: make(chan struct{}), ahead: map[int64]bool{}}
 	if w.capacity > sp.limit {
 		return nil, fmt.Errorf("%w: the whole spool has %s (%d bytes), less than one piece: raise limits.spool",
-			ErrTooLarge, inWords(sp.limit), sp.limit)
+			ErrTooLarge, phrase.Bytes(sp.limit), sp.limit)
 	}
 	w.begin = from - from%PieceSize
 	w.front = w.begin

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
@@ -82,10 +83,8 @@ func spend(ctx context.Context, l *rate.Limiter, n int) error {
 		}
 		burst := l.Burst()
 		if burst <= 0 {
-			select {
-			case <-ctx.Done():
+			if wait.For(ctx, pausePoll) != nil {
 				return context.Cause(ctx)
-			case <-time.After(pausePoll):
 			}
 			continue
 		}

@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/fanout-io/fanout/internal/digests"
 )
 
 // described writes lines with a name and a value, and sections with a heading.
@@ -60,7 +62,7 @@ func (d Describe) Text(s Style) string {
 	for _, e := range d.Events {
 		events.WriteString(e.Text(s))
 	}
-	b.part("Events", fallback(events.String(), "No recent events.\n"))
+	b.part("Events", cmp.Or(events.String(), "No recent events.\n"))
 	for _, n := range d.Notes {
 		b.WriteString("\n" + Clean(n) + "\n")
 	}
@@ -69,7 +71,7 @@ func (d Describe) Text(s Style) string {
 
 // writeState writes what groups and sites have in common.
 func (b *described) writeState(state, reason string, revision, lag uint64, seconds float64) {
-	fmt.Fprintf(b, "%s  %s\n", pad("State:", 18), b.s.paint(stateColor(state), Clean(fallback(state, "unknown"))))
+	fmt.Fprintf(b, "%s  %s\n", pad("State:", 18), b.s.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
 	b.line("Reason", reason)
 	if !unheard(state, revision) {
 		b.line("Revision", count(revision))
@@ -85,7 +87,7 @@ func (d Describe) writeGroup(b *described) {
 	if g.Worst != "" && g.Worst != g.State && g.WorstAt != g.Group {
 		b.line("Worst below", g.Worst+" at "+g.WorstAt)
 	}
-	b.line("Root", fallback(g.Root, "unknown"))
+	b.line("Root", cmp.Or(g.Root, "unknown"))
 	b.line("Term", nonzero(g.Term))
 	b.line("Carrier", g.Carrier)
 	switch {
@@ -121,7 +123,7 @@ func (d Describe) writeGroup(b *described) {
 			if m.Voter {
 				votes++
 			}
-			rows = append(rows, []cell{plain(m.Site), plain(fallback(m.Role, "unknown")),
+			rows = append(rows, []cell{plain(m.Site), plain(cmp.Or(m.Role, "unknown")),
 				plain(voteText(m.Voter)), plain(m.RaftAddress), plain(m.FabricAddress), plain(m.ID)})
 		}
 		b.part(fmt.Sprintf("Voters (majority: %d of %d)", votes/2+1, votes), table(b.s, []string{"SITE", "ROLE", "VOTE", "RAFT", "FABRIC", "ID"}, rows))
@@ -170,7 +172,7 @@ func keepText(n uint32) string {
 	if n == 0 {
 		return ""
 	}
-	return "the newest " + plural(int(n), "tag") + " of each repository"
+	return "the newest " + Plural(int(n), "tag") + " of each repository"
 }
 
 func (d Describe) writeSite(b *described) {
@@ -221,7 +223,7 @@ func (d Describe) writeSite(b *described) {
 	if len(*d.Pending) == 0 {
 		text := m.nothingPending()
 		if more > 0 {
-			text = plural(int(more), "ref") + ", not listed here."
+			text = Plural(int(more), "ref") + ", not listed here."
 		}
 		b.part("Pending", text+"\n")
 		return
@@ -232,10 +234,10 @@ func (d Describe) writeSite(b *described) {
 		if p.Mend != "" {
 			reason = strings.TrimPrefix(reason+"; fix: "+p.Mend, "; ")
 		}
-		rows = append(rows, []cell{plain(p.Ref), state(p.State), plain(shortDigest(p.Want)),
+		rows = append(rows, []cell{plain(p.Ref), state(p.State), plain(digests.Short(p.Want)),
 			number(bytesText(p.BytesLeft)), plain(ago(d.AsOf, p.Since)), plain(reason)})
 	}
-	b.part(fmt.Sprintf("Pending, %d of %s", len(rows), plural(int(d.PendingTotal), "ref")),
+	b.part(fmt.Sprintf("Pending, %d of %s", len(rows), Plural(int(d.PendingTotal), "ref")),
 		table(b.s, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
 	if more > 0 {
 		fmt.Fprintf(b, "and %d more\n", more)
@@ -262,7 +264,7 @@ func (m Member) nothingPending() string {
 
 // unreceived explains what is missing in the list of a site that is behind.
 func (m Member) unreceived() string {
-	return "The site has not received " + plural(int(min(m.Lag, math.MaxInt32)), "newer revision") + " of the catalog yet; their changes are not in this list."
+	return "The site has not received " + Plural(int(min(m.Lag, math.MaxInt32)), "newer revision") + " of the catalog yet; their changes are not in this list."
 }
 
 // text returns the digest, its groups and the rollout.
@@ -275,7 +277,7 @@ func (x RecordRelease) text() string {
 	if x.Rollout != "" {
 		by = ", by rollout " + x.Rollout
 	}
-	return fallback(x.Digest, "no tag") + " " + at + by
+	return cmp.Or(x.Digest, "no tag") + " " + at + by
 }
 
 func (d Describe) writeRef(b *described) {
@@ -283,13 +285,13 @@ func (d Describe) writeRef(b *described) {
 	digest := r.Digest
 	switch {
 	case r.Deleted:
-		digest = "deleted; previously " + fallback(digest, "no image")
+		digest = "deleted; previously " + cmp.Or(digest, "no image")
 	case digest == "":
 		digest = "none, except for the releases below"
 	}
 	b.line("Digest", digest)
 	if r.Base != nil {
-		b.line("Elsewhere", fallback(*r.Base, "none")+", except for the releases below")
+		b.line("Elsewhere", cmp.Or(*r.Base, "none")+", except for the releases below")
 	}
 	b.line("Media type", r.MediaType)
 	b.line("Manifest", bytesText(r.Size))
@@ -298,9 +300,9 @@ func (d Describe) writeRef(b *described) {
 	}
 	b.line("Platforms", strings.Join(d.Platforms, ", "))
 	b.line("Revision", count(r.Revision))
-	published := strings.TrimSpace(stamp(r.PublishedAt) + " by " + fallback(r.PublishedBy, "an unknown user"))
+	published := strings.TrimSpace(stamp(r.PublishedAt) + " by " + cmp.Or(r.PublishedBy, "an unknown user"))
 	if r.Origin != "" || !strings.HasPrefix(r.PublishedBy, "rollout/") { // a rollout publishes at no site
-		published += " at " + fallback(r.Origin, "an unknown site")
+		published += " at " + cmp.Or(r.Origin, "an unknown site")
 	}
 	b.line("Published", published)
 	b.line("Pushed", stamp(r.PushedAt))

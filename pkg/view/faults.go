@@ -3,6 +3,8 @@ package view
 import (
 	"fmt"
 	"strings"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // maxFaults is how many faults the tree lists.
@@ -25,7 +27,7 @@ func (t Tree) faults(s Style) string {
 	}
 	var b strings.Builder
 	for _, text := range texts[:min(len(texts), maxFaults)] {
-		b.WriteString(s.paint(yellow, "Fault at "+firstSites(sites[text])+": "+text) + "\n")
+		b.WriteString(s.paint(yellow, "Fault at "+phrase.List(sites[text], maxWarnedSites)+": "+text) + "\n")
 	}
 	if more := len(texts) - maxFaults; more > 0 {
 		fmt.Fprintf(&b, "fanoutctl tree -o json lists %d more faults\n", more)

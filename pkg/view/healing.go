@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -49,7 +50,7 @@ func (u Unpublish) Text(s Style) string {
 	}
 	if u.Sites != nil {
 		gone, total := deliveredAt(*u.Sites)
-		text += fmt.Sprintf("\nDeleted at %d of %s", gone, plural(total, "site"))
+		text += fmt.Sprintf("\nDeleted at %d of %s", gone, Plural(total, "site"))
 	}
 	if u.UndoUntil != nil {
 		text += "\nTo restore it until " + stamp(u.UndoUntil) + ", run: fanoutctl undo " + Clean(u.Ref)
@@ -100,13 +101,13 @@ func UndoneOf(r *adminv1.UndoResponse) Changed {
 func (c Changed) Text(s Style) string {
 	text := fmt.Sprintf("%s now has %s, as revision %s", s.paint(bold, Clean(c.Ref)), Clean(c.Digest), count(c.Revision))
 	if c.Settled > 0 {
-		text += "; " + plural(int(c.Settled), "conflict") + " resolved"
+		text += "; " + Plural(int(c.Settled), "conflict") + " resolved"
 	}
 	text += "\n"
 	if len(c.Waiting) == 0 {
 		return text
 	}
-	without := fmt.Sprintf("%s still without it: %s. ", plural(len(c.Waiting), "site"), some(c.Waiting, 5))
+	without := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), some(c.Waiting, 5))
 	if c.RolledBack != nil {
 		return text + wrap(without+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
 	}
@@ -180,7 +181,7 @@ func (c Conflicts) Text(s Style) string {
 	}
 	var rows [][]cell
 	row := func(ref, what string, p Push) {
-		rows = append(rows, []cell{plain(ref), plain(what), plain(fallback(p.Digest, "(deleted)")),
+		rows = append(rows, []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
 			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.by())})
 	}
 	for i, x := range c.Conflicts {
@@ -226,7 +227,7 @@ func (f ForgottenGroups) Text(s Style) string {
 		verb, skipped = "Would remove", "Would be skipped in"
 	}
 	list := func(n int, word string, names []string) string {
-		return plural(n, word) + " (" + Clean(strings.Join(names, ", ")) + ")"
+		return Plural(n, word) + " (" + Clean(strings.Join(names, ", ")) + ")"
 	}
 	text := fmt.Sprintf("%s: %s with %s\n", verb, list(len(f.Groups), "group", f.Groups), list(len(f.Sites), "site", f.Sites))
 	if len(f.Rollouts) > 0 {
@@ -275,7 +276,7 @@ func (d Deletions) Text(s Style) string {
 	}
 	text := table(s, []string{"REF", "DELETED AT", "STATE", "SEEN", "DIGEST ELSEWHERE"}, rows)
 	if held > 0 {
-		text += "\n" + plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
+		text += "\n" + Plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
 			"To restore the tags, run: fanoutctl deletions restore REF… | --all\n"
 	}
 	return text
@@ -292,9 +293,9 @@ type Settled struct {
 
 // Text returns the numbers.
 func (x Settled) Text(Style) string {
-	text := plural(int(x.Settled), "tag") + " " + x.What
+	text := Plural(int(x.Settled), "tag") + " " + x.What
 	if x.Changed > 0 {
-		text += "; " + plural(int(x.Changed), "tag") + " changed in the meantime; to check, run: fanoutctl deletions list"
+		text += "; " + Plural(int(x.Changed), "tag") + " changed in the meantime; to check, run: fanoutctl deletions list"
 	}
 	return text + "\n"
 }

@@ -1,13 +1,13 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // GateMetric is what a check with conditions asks, and what it was answered.
@@ -34,7 +34,7 @@ type GateAnswer struct {
 
 // judged returns the value with its verdict, and with the value before the release if it was compared with that.
 func (a GateAnswer) judged() string {
-	text := a.Value + " (" + fallback(a.Verdict, "undecided")
+	text := a.Value + " (" + cmp.Or(a.Verdict, "undecided")
 	if a.Baseline != "" {
 		text += ", before the release " + a.Baseline
 	}
@@ -82,7 +82,7 @@ func (m *GateMetric) progress(detail string) string {
 	}
 	text := ""
 	if m.Count > 1 {
-		text = fmt.Sprintf(", %d of %s", m.Good+m.Bad, plural(int(m.Count), "answer"))
+		text = fmt.Sprintf(", %d of %s", m.Good+m.Bad, Plural(int(m.Count), "answer"))
 	}
 	if len(answers) == 0 {
 		return text
@@ -90,7 +90,7 @@ func (m *GateMetric) progress(detail string) string {
 	var earlier []string
 	for _, a := range answers {
 		if a.Verdict != catalog.AnswerGood {
-			a.Value += " (" + fallback(a.Verdict, "undecided") + ")"
+			a.Value += " (" + cmp.Or(a.Verdict, "undecided") + ")"
 		}
 		earlier = append(earlier, a.Value)
 	}

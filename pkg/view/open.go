@@ -1,9 +1,6 @@
 package view
 
-import (
-	"fmt"
-	"strings"
-)
+import "github.com/fanout-io/fanout/internal/phrase"
 
 // maxWarnedSites is how many sites a warning names.
 const maxWarnedSites = 5
@@ -21,14 +18,5 @@ func (t Tree) openRegistries(s Style) string {
 	if len(sites) == 0 {
 		return ""
 	}
-	return s.paint(yellow, "Everybody can push to the registry of "+firstSites(sites)+"; set registry.auth in the configuration there") + "\n"
-}
-
-// firstSites names the first sites of a list, and counts the others.
-func firstSites(sites []string) string {
-	names := strings.Join(sites[:min(len(sites), maxWarnedSites)], ", ")
-	if more := len(sites) - maxWarnedSites; more > 0 {
-		names += fmt.Sprintf(" and %d more", more)
-	}
-	return names
+	return s.paint(yellow, "Everybody can push to the registry of "+phrase.List(sites, maxWarnedSites)+"; set registry.auth in the configuration there") + "\n"
 }

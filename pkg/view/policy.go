@@ -128,7 +128,7 @@ func (f Freeze) Text(s Style) string {
 	}
 	text += "\n" + wrap(f.Reason, 2, textWidth)
 	for _, x := range f.Shorter {
-		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n", stamp(x.Until), plural(int(x.Refs), "ref"), Clean(x.Example))
+		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n", stamp(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
 	}
 	return text + "Tags in this group and below don't change; content is still copied.\n" +
 		"To end the freeze early, run: fanoutctl thaw " + Clean(f.Group) + "\n"

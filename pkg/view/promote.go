@@ -1,11 +1,13 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -178,9 +180,9 @@ func (w RolloutWave) rules(zone string, now *time.Time) string {
 	}
 	failures := "a group fails"
 	if w.MaxFailures > 0 {
-		failures = "more than " + plural(int(w.MaxFailures), "group") + " fail"
+		failures = "more than " + Plural(int(w.MaxFailures), "group") + " fail"
 	}
-	parts = append(parts, plural(int(w.MaxConcurrent), "group")+" at a time", w.OnFailure+" if "+failures)
+	parts = append(parts, Plural(int(w.MaxConcurrent), "group")+" at a time", w.OnFailure+" if "+failures)
 	switch w.OnOffline {
 	case catalog.OnOfflineWait:
 		parts = append(parts, "waits for offline groups")
@@ -248,14 +250,14 @@ func (p Promotion) sitesText(s Style) string {
 	}
 	if len(rows) == 0 {
 		if asked == len(p.Preflight) {
-			fmt.Fprintf(&b, "Checked %s: all registries respond, and no shortage of disk space is known.\n", plural(asked, "site"))
+			fmt.Fprintf(&b, "Checked %s: all registries respond, and no shortage of disk space is known.\n", Plural(asked, "site"))
 		}
 		return b.String()
 	}
 	const most = 20
 	more := len(rows) - most
 	rows, notes = rows[:min(most, len(rows))], notes[:min(most, len(rows))]
-	fmt.Fprintf(&b, "\nNot ready, of %s:\n\n%s", plural(len(p.Preflight), "site"),
+	fmt.Fprintf(&b, "\nNot ready, of %s:\n\n%s", Plural(len(p.Preflight), "site"),
 		interleave(table(s.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
 	if more > 0 {
 		fmt.Fprintf(&b, "… and %d more; to see all of them, use %s\n", more, allOfPromotion)
@@ -294,11 +296,11 @@ func (p Promotion) shown(i int, target string) string {
 	slices.SortStableFunc(order, func(a, b string) int { return counts[b] - counts[a] })
 	parts := make([]string, 0, len(order))
 	for _, digest := range order {
-		what := fallback(shortDigest(digest), "no image") // or unknown
+		what := cmp.Or(digests.Short(digest), "no image") // or unknown
 		if digest != "" && digest == target {
 			what = "already this digest"
 		}
-		parts = append(parts, what+" at "+plural(counts[digest], "site"))
+		parts = append(parts, what+" at "+Plural(counts[digest], "site"))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"html/template"
 	"io"
@@ -140,10 +141,10 @@ func (r Rollout) sitesReport() reportTable {
 	}
 	for _, s := range r.Sites {
 		if s.Got != nil {
-			t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, "delivered", fallback(release[s.Ref], "none"), stamp(s.Got),
+			t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, "delivered", cmp.Or(release[s.Ref], "none"), stamp(s.Got),
 				"until it was rolled back"})
 		}
-		t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, s.State, fallback(s.Digest, "none"), stamp(s.Time), s.Reason})
+		t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason})
 	}
 	return t
 }

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/cheggaaa/pb/v3"
 
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -81,7 +84,7 @@ func (r Rollout) Text(s Style) string {
 	b.WriteString("\n")
 	b.WriteString(r.wavesText(s))
 	if n := len(r.WithoutWave); n > 0 {
-		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", plural(n, "group"), some(r.WithoutWave, 3)), 0, textWidth))
+		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), some(r.WithoutWave, 3)), 0, textWidth))
 	}
 	if hint := r.hint(); hint != "" {
 		b.WriteString("\n" + hint + "\n")
@@ -105,7 +108,7 @@ func (r Rollout) head(s Style) string {
 		text += "  release " + s.paint(bold, Clean(r.Release.String())) + "\n" + r.notesText()
 	}
 	text += refsText(s, r.Refs, r.Unchanged)
-	started := "started " + fallback(stamp(r.Started), "at an unknown time")
+	started := "started " + cmp.Or(stamp(r.Started), "at an unknown time")
 	if r.Actor != "" {
 		started += " by " + Clean(r.Actor)
 	}
@@ -132,7 +135,7 @@ func (r Rollout) notesText() string {
 func refsText(s Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
 	for i, x := range slices.Concat(refs, unchanged) {
-		parts := []string{s.paint(bold, Clean(x.Ref)), Clean(shortDigest(x.Digest))}
+		parts := []string{s.paint(bold, Clean(x.Ref)), Clean(digests.Short(x.Digest))}
 		if x.Source != "" && x.Source != ":" && x.Source != x.Ref {
 			parts = append(parts, "from "+Clean(x.Source))
 		}
@@ -197,7 +200,7 @@ func keepsFrozen(g RolloutGroup) bool {
 
 // text says who decided it, and why.
 func (d RolloutDecision) text() string {
-	return strings.TrimSuffix("by "+fallback(d.By, "an unknown user")+": "+d.Reason, ": ")
+	return strings.TrimSuffix("by "+cmp.Or(d.By, "an unknown user")+": "+d.Reason, ": ")
 }
 
 // wavesText returns a table of waves and groups, with notes below the rows.
@@ -231,7 +234,7 @@ func interleave(table string, notes []string) string {
 
 func (r Rollout) foldedRow(w RolloutWave, f folded) []cell {
 	if len(f.groups) > 1 {
-		return []cell{plain("  " + plural(len(f.groups), "group")), phase(f.phase), plain(""), plain("")}
+		return []cell{plain("  " + Plural(len(f.groups), "group")), phase(f.phase), plain(""), plain("")}
 	}
 	g := f.groups[0]
 	note := ""
@@ -268,9 +271,9 @@ func (w RolloutWave) progress() string {
 			back++
 		}
 	}
-	text := fmt.Sprintf("%d of %s done", done, plural(len(w.Groups), "group"))
+	text := fmt.Sprintf("%d of %s done", done, Plural(len(w.Groups), "group"))
 	if back > 0 {
-		text = fmt.Sprintf("%d of %s rolled back", back, plural(len(w.Groups), "group"))
+		text = fmt.Sprintf("%d of %s rolled back", back, Plural(len(w.Groups), "group"))
 	}
 	if failed > 0 {
 		text += fmt.Sprintf(", %d failed", failed)
@@ -292,7 +295,7 @@ func (r Rollout) waveNotes(w RolloutWave) (notes []string) {
 		}
 	}
 	for _, x := range w.Exceptions {
-		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s", x.Past, fallback(x.By, "an unknown user"), x.Reason))
+		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s", x.Past, cmp.Or(x.By, "an unknown user"), x.Reason))
 	}
 	gates("before") // the notes are in the order in which things happen
 	if !over {
@@ -360,9 +363,9 @@ func (g RolloutGate) text() string {
 		case "waiting":
 			what += "waiting for approval"
 		case "passed":
-			what += "approved by " + fallback(g.By, "an unknown user")
+			what += "approved by " + cmp.Or(g.By, "an unknown user")
 		case "failed":
-			what += "rejected by " + fallback(g.By, "an unknown user")
+			what += "rejected by " + cmp.Or(g.By, "an unknown user")
 		default:
 			what += "approval"
 		}
@@ -376,7 +379,7 @@ func (g RolloutGate) text() string {
 		return strings.TrimSuffix(what+": "+g.Detail, ": ")
 	}
 	if g.Skipped != "" {
-		return what + ": skipped by " + fallback(g.By, "an unknown user") + ": " + g.Skipped
+		return what + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
 	}
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
 		return what + ": " + strings.TrimPrefix(g.Detail, "baseline ")
@@ -421,7 +424,7 @@ func some(names []string, most int) string {
 	if len(names) <= most+1 {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return phrase.List(names, most)
 }
 
 // fold combines groups with the same phase and reason if there are many. They take the place of the first

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/digests"
 )
 
 // Cutover is the document of `harbor cutover`.
@@ -193,7 +195,7 @@ func (d ShadowReport) othersText(s Style) string {
 		text += differenceTable(s, existing)
 	}
 	if n := len(d.Others) - len(existing); n > 0 {
-		text += "The sites lack " + plural(n, "tag") + " that no rule sends. -o json lists them under \"others\".\n"
+		text += "The sites lack " + Plural(n, "tag") + " that no rule sends. -o json lists them under \"others\".\n"
 	}
 	return text
 }
@@ -201,7 +203,7 @@ func (d ShadowReport) othersText(s Style) string {
 func differenceTable(s Style, list []ShadowDifference) string {
 	var rows [][]cell
 	for _, x := range list {
-		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(cmp.Or(shortDigest(x.Digest), "missing")), plain(x.Reason)})
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(cmp.Or(digests.Short(x.Digest), "missing")), plain(x.Reason)})
 	}
 	return table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows)
 }
@@ -243,7 +245,7 @@ func (r ShadowRule) text(s Style) string {
 		b.WriteString(table(s, []string{"FAILED RUN (UTC)", "TASKS", "MESSAGE"}, rows))
 	}
 	if n := len(r.Failures) - len(rows); n > 0 {
-		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", plural(n, "run"))
+		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", Plural(n, "run"))
 	}
 	for i, note := range r.Notes {
 		if i == 0 {

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // Text returns the state of the ref at each site, or the tags if no tag was given.
@@ -19,10 +20,10 @@ func (w Where) Text(s Style) string {
 	target, summary := w.Digest, SitesSummary(w.Sites)
 	switch {
 	case w.Held != "":
-		target = fallback(target, "none") + " → " + w.Held + " (held)"
+		target = cmp.Or(target, "none") + " → " + w.Held + " (held)"
 	case target == "":
 		delivered, total := deliveredAt(w.Sites)
-		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, plural(total, "site"))
+		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
 	var todo todos
@@ -64,13 +65,13 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 		head = slices.Insert(head, 2, "IN REGISTRY")
 	}
 	for _, x := range sites {
-		digest := shortDigest(x.Digest)
+		digest := digests.Short(x.Digest)
 		if next := cmp.Or(x.Held, x.Want); next != "" && next != x.Digest && x.State != "unpublished" {
 			none := "none"
 			if x.State == "unknown" {
 				none = "?"
 			}
-			digest = fallback(digest, none) + " → " + shortDigest(next)
+			digest = cmp.Or(digest, none) + " → " + digests.Short(next)
 		}
 		rows = append(rows, []cell{
 			plain(x.Site), plain(x.Group), state(x.State), plain(digest), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
@@ -113,20 +114,20 @@ func (x Site) why(now *time.Time) string {
 // SitesSummary counts the sites that have the ref, without those that don't subscribe to it.
 func SitesSummary(sites []Site) string {
 	delivered, total := deliveredAt(sites)
-	return fmt.Sprintf("%d of %s delivered", delivered, plural(total, "site"))
+	return fmt.Sprintf("%d of %s delivered", delivered, Plural(total, "site"))
 }
 
 // Text lists the images.
 func (d Images) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Images))
 	for _, x := range d.Images {
-		digest, size, color := shortDigest(x.Digest), "", ""
+		digest, size, color := digests.Short(x.Digest), "", ""
 		if x.Size > 0 {
-			size = humanize.IBytes(uint64(x.Size))
+			size = Bytes(x.Size)
 		}
 		switch {
 		case x.Held != "":
-			digest = fallback(digest, "none") + " → " + shortDigest(x.Held)
+			digest = cmp.Or(digest, "none") + " → " + digests.Short(x.Held)
 		case x.Deleted:
 			digest, color = "deleted", dim
 		}
@@ -157,7 +158,7 @@ func (e Event) Text(s Style) string {
 		line += "  " + Clean(e.Message)
 	}
 	if e.Count > 1 {
-		line += fmt.Sprintf("  (%s since %s)", Times(e.Count), fallback(stamp(e.First), "an unknown time"))
+		line += fmt.Sprintf("  (%s since %s)", Times(e.Count), cmp.Or(stamp(e.First), "an unknown time"))
 	}
 	return strings.TrimRight(line, " ") + "\n"
 }
@@ -167,7 +168,7 @@ func (d Members) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Members))
 	for _, m := range d.Members {
 		rows = append(rows, []cell{
-			plain(m.Site), plain(fallback(m.Role, "unknown")), plain(voteText(m.Voter)), state(m.State),
+			plain(m.Site), plain(cmp.Or(m.Role, "unknown")), plain(voteText(m.Voter)), state(m.State),
 			plain(m.RegistryType), plain(m.RaftAddress),
 			plain(m.FabricAddress), plain(m.ID),
 		})
@@ -188,7 +189,7 @@ func (c RestoredCatalog) Text(Style) string {
 
 // Text returns one line.
 func (e AcceptedEpoch) Text(Style) string {
-	return fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(fallback(e.Held, "(none)")), count(e.HeldRevision))
+	return fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
 }
 
 func records(n uint64) string {
@@ -245,8 +246,8 @@ func (d Contexts) Text(s Style) string {
 
 // Text returns one line.
 func (p Publish) Text(s Style) string {
-	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(fallback(p.Digest, "unknown digest")),
-		count(p.Revision), pluralOf(int(p.Copies), "copy", "copies"))
+	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
+		count(p.Revision), Plural(int(p.Copies), "copy", "copies"))
 	if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}
@@ -269,43 +270,21 @@ func bytesText(n int64) string {
 	if n <= 0 {
 		return ""
 	}
-	return humanize.IBytes(uint64(n))
+	return Bytes(n)
 }
 
 // Bytes formats a size, such as "1.5 GiB".
-func Bytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
+func Bytes(n int64) string { return phrase.Bytes(n) }
 
 func rate(n int64) string {
 	if n <= 0 {
 		return ""
 	}
-	return humanize.IBytes(uint64(n)) + "/s"
+	return Bytes(n) + "/s"
 }
-
-func shortDigest(d string) string {
-	algorithm, hex, ok := strings.Cut(d, ":")
-	if !ok || len(hex) <= 12 {
-		return d
-	}
-	return algorithm + ":" + hex[:12]
-}
-
-func plural(n int, word string) string { return pluralOf(n, word, word+"s") }
 
 // Plural formats a number with its noun. The plural is the word with an s, unless it is given.
-func Plural(n int, word string, many ...string) string {
-	if len(many) > 0 {
-		return pluralOf(n, word, many[0])
-	}
-	return plural(n, word)
-}
-
-func pluralOf(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return strconv.Itoa(n) + " " + many
-}
+func Plural(n int, word string, many ...string) string { return phrase.Count(n, word, many...) }
 
 // Times formats how often something happened, such as "once" or "3 times".
 func Times(n uint32) string {
@@ -360,10 +339,3 @@ func span(d time.Duration) string {
 }
 
 func pad(s string, width int) string { return fmt.Sprintf("%-*s", width, Clean(s)) }
-
-func fallback(s, otherwise string) string {
-	if s == "" {
-		return otherwise
-	}
-	return s
-}

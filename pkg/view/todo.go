@@ -1,8 +1,9 @@
 package view
 
 import (
-	"fmt"
 	"strings"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // maxTodos is the largest number of listed actions.
@@ -38,14 +39,11 @@ func (t *todos) text(s Style, most int) string {
 	text := "\n" + s.paint(bold, "What to do") + "\n"
 	for i, fix := range t.order {
 		if most > 0 && i == most {
-			return text + plural(len(t.order)-most, "more action") + "; to see them, run: fanoutctl describe SITE\n"
+			return text + Plural(len(t.order)-most, "more action") + "; to see them, run: fanoutctl describe SITE\n"
 		}
 		about := strings.Join(t.of[fix], "; ")
 		if of := t.of[fix]; most > 0 { // then these are sites
-			about = strings.Join(of[:min(len(of), maxAbout)], ", ")
-			if n := len(of) - maxAbout; n > 0 {
-				about += fmt.Sprintf(" and %d more", n)
-			}
+			about = phrase.List(of, maxAbout)
 		}
 		text += about + ": " + Clean(fix) + "\n"
 	}

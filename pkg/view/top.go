@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -107,8 +108,8 @@ func (d Top) Text(s Style) string {
 	default:
 		var rows [][]cell
 		for _, l := range d.Links {
-			rows = append(rows, []cell{plain(fallback(l.From, "?") + " → " + l.To),
-				number(count(uint64(l.Transfers))), number(fallback(rate(l.Rate), "0 B/s")),
+			rows = append(rows, []cell{plain(cmp.Or(l.From, "?") + " → " + l.To),
+				number(count(uint64(l.Transfers))), number(cmp.Or(rate(l.Rate), "0 B/s")),
 				number(bytesText(l.BytesLeft)), number(eta(l.BytesLeft, l.Rate))})
 		}
 		if len(rows) > 0 {
@@ -124,7 +125,7 @@ func (d Top) Text(s Style) string {
 		fmt.Fprintf(&b, "%s more transfers are not listed\n", count(d.LeftOut))
 	}
 	for _, a := range d.Absent {
-		fmt.Fprintf(&b, "%s did not respond: %s\n", s.paint(yellow, Clean(fallback(a.Site, a.Group))), Clean(a.Reason))
+		fmt.Fprintf(&b, "%s did not respond: %s\n", s.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason))
 	}
 	return b.String()
 }
@@ -143,7 +144,7 @@ func (t Transfer) row(now *time.Time) []cell {
 	}
 	done := fmt.Sprintf("%d%%", 100*t.BytesDone/max(t.BytesTotal, 1))
 	return []cell{
-		plain(t.Site), plain(t.From), plain(t.Ref), plain(shortDigest(t.Blob)), number(done),
+		plain(t.Site), plain(t.From), plain(t.Ref), plain(digests.Short(t.Blob)), number(done),
 		number(Bytes(t.BytesTotal)), number(count(t.PiecesDone) + "/" + count(t.Pieces)),
 		number(rate(t.Rate)), number(strings.TrimSuffix(ago(now, t.Since), " ago")), state,
 	}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/dustin/go-humanize"
 )
 
 // Picture is a Tree with the options for its text. As a document, it is the whole tree.
@@ -169,9 +167,9 @@ func (f *foldedGroups) row() []cell {
 func (f *foldedGroups) text() string {
 	text := "… "
 	if f.groups > 0 {
-		text += plural(f.groups, "group") + ", "
+		text += Plural(f.groups, "group") + ", "
 	}
-	text += plural(f.sites, "site")
+	text += Plural(f.sites, "site")
 	var parts []string
 	for _, st := range f.order {
 		if parts = append(parts, fmt.Sprintf("%d %s", f.counts[st], st)); len(f.order) == 1 {
@@ -281,10 +279,10 @@ func (a accepted) with(m Member) accepted {
 func (a accepted) text() []string {
 	var parts []string
 	if a.missing > 0 {
-		parts = append(parts, plural(int(a.missing), "tag")+" missing")
+		parts = append(parts, Plural(int(a.missing), "tag")+" missing")
 	}
 	if a.changed > 0 {
-		parts = append(parts, plural(int(a.changed), "tag")+" changed")
+		parts = append(parts, Plural(int(a.changed), "tag")+" changed")
 	}
 	if len(parts) == 0 {
 		return nil
@@ -322,7 +320,7 @@ func disksText(m Member) string {
 	var out []string
 	for _, d := range []*Disk{m.Disk, m.RegistryDisk} {
 		if d != nil {
-			text := humanize.IBytes(uint64(max(d.Free, 0))) + " of " + humanize.IBytes(uint64(max(d.Total, 0)))
+			text := Bytes(d.Free) + " of " + Bytes(d.Total)
 			if len(out) == 0 || out[0] != text {
 				out = append(out, text)
 			}
@@ -385,7 +383,7 @@ func (t Tree) Summary() string {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[st], Clean(st)))
 	}
 	parts = append(parts, left.text()...)
-	text := plural(len(t.Groups), "group") + ", " + plural(sites, "site")
+	text := Plural(len(t.Groups), "group") + ", " + Plural(sites, "site")
 	if len(parts) > 0 {
 		text += ": " + strings.Join(parts, ", ")
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -46,12 +47,12 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 
 // text returns what was pushed where, and when.
 func (u Unpublished) text(now *time.Time) string {
-	what := u.Site + " shows " + shortDigest(u.Digest)
+	what := u.Site + " shows " + digests.Short(u.Digest)
 	switch {
 	case u.Unread:
 		what = u.Site + " can't read it"
 	case u.Referrers:
-		what = u.Site + " has new referrers of " + shortDigest(u.Digest)
+		what = u.Site + " has new referrers of " + digests.Short(u.Digest)
 	case u.Digest == "":
 		what = "the deletion at " + u.Site
 	}

@@ -246,7 +246,7 @@ func (d Diff) Text(s Style) string {
 	}
 	if d.Equal {
 		return fmt.Sprintf("%s and %s are equal: %s compared, with the same digests and referrers in both catalogs and registries\n",
-			what(d.A), what(d.B), plural(int(d.A.Refs), "ref")) +
+			what(d.A), what(d.B), Plural(int(d.A.Refs), "ref")) +
 			"Manifests and blobs were not checked; to check them, run: fanoutctl verify SITE\n"
 	}
 	say := func(what string, equal bool) string {

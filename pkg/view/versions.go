@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -97,7 +98,7 @@ func (v ImageVersion) text(beside ImageVersion) string {
 	if v.Digest == "" {
 		return "none"
 	}
-	digest := strings.TrimPrefix(shortDigest(v.Digest), "sha256:")
+	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 	text := v.Version
 	if text == "" || v.Version == beside.Version && v.Digest != beside.Digest {
 		text = strings.TrimPrefix(text+" "+digest, " ")
@@ -211,7 +212,7 @@ func (d ReleaseDiff) Text(s Style) string {
 		text += "\n" + wrap(why+"To release the file again, run release apply with --again.", 0, textWidth)
 	}
 	if same := len(d.Versions) - len(changes); same > 0 {
-		text += fmt.Sprintf("\nNo difference: %s.\n", plural(same, "image"))
+		text += fmt.Sprintf("\nNo difference: %s.\n", Plural(same, "image"))
 	}
 	return text + warningsText(s, d.Warnings)
 }

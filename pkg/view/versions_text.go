@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -59,10 +60,10 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 		for _, other := range refs[1:] {
 			otherNow, otherThen := other.Now[i].texts(other.To)
 			if otherNow != now {
-				now = fallback(n.Image.Version, "various images")
+				now = cmp.Or(n.Image.Version, "various images")
 			}
 			if otherThen != then {
-				then = fallback(c.To.Version, "various images")
+				then = cmp.Or(c.To.Version, "various images")
 			}
 		}
 		color := ""

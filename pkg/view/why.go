@@ -1,12 +1,12 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -201,10 +201,10 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	if h.Attempts > 0 {
 		x := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}
-		add("%s, since %s", x.why(now), fallback(ago(now, h.Since), "an unknown time"))
+		add("%s, since %s", x.why(now), cmp.Or(ago(now, h.Since), "an unknown time"))
 	}
 	if h.Blob != "" {
-		line := fmt.Sprintf("blob %s: %s of %s", shortDigest(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
+		line := fmt.Sprintf("blob %s: %s of %s", digests.Short(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
 		if h.Source != "" {
 			line += " from " + h.Source
 		}
@@ -212,10 +212,10 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < justAsked {
 			still = "just requested"
 		}
-		add("%s, %s", line, fallback(rate(h.Rate), still))
+		add("%s, %s", line, cmp.Or(rate(h.Rate), still))
 	}
 	if h.BytesLeft > 0 {
-		add("%s left in total", humanize.IBytes(uint64(h.BytesLeft)))
+		add("%s left in total", Bytes(h.BytesLeft))
 	}
 	return lines
 }

@@ -8,7 +8,6 @@ package calls
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 const (
@@ -124,7 +124,7 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 		c.Subjects = append(c.Subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", len(c.Subjects)-maxSubjects))
 	}
 	for i, s := range c.Subjects {
-		c.Subjects[i] = clip(s, 256)
+		c.Subjects[i] = phrase.Clip(s, 256)
 	}
 	l.mu.Lock()
 	c.ID = l.next
@@ -137,16 +137,9 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 	}
 	l.write(c)
 	return func(result, message string) {
-		c.Result, c.Message = result, clip(message, maxText)
+		c.Result, c.Message = result, phrase.Clip(message, maxText)
 		l.write(Call{ID: c.ID, At: time.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
 	}
-}
-
-func clip(s string, most int) string {
-	if len(s) <= most {
-		return s
-	}
-	return string(bytes.ToValidUTF8([]byte(s[:most]), nil)) + "…"
 }
 
 func (l *Log) write(c Call) {

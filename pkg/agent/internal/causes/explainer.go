@@ -15,9 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -26,6 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // MaxClockDifference is how much the clocks of two sites of headquarters may differ.
@@ -295,9 +295,7 @@ func quote(err error) string {
 			return "" // the summary says so
 		}
 	}
-	if len(text) > maxQuote {
-		text = strings.ToValidUTF8(text[:maxQuote], "") + "…"
-	}
+	text = phrase.Clip(text, maxQuote)
 	return " (" + strings.TrimRight(text, ".") + ")"
 }
 

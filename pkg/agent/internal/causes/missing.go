@@ -1,12 +1,11 @@
 package causes
 
 import (
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -107,9 +106,5 @@ func (x *Explainer) ToCreate(cause, repo string, most int) string {
 	if len(names) == 1 {
 		return one + " " + names[0]
 	}
-	text := many + " " + strings.Join(names[:min(len(names), most)], ", ")
-	if more := len(names) - most; more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
-	}
-	return text
+	return many + " " + phrase.List(names, most)
 }

@@ -8,10 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -21,6 +18,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
@@ -381,7 +381,7 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (string, string) {
 	}
 	switch b := last.GetBlob(); {
 	case b.GetRate() > 0:
-		text += fmt.Sprintf("; blob %s comes from %s at %s/s", overview.ShortDigest(b.GetDigest()), b.GetSource(),
+		text += fmt.Sprintf("; blob %s comes from %s at %s/s", digests.Short(b.GetDigest()), b.GetSource(),
 			words.Bytes(b.GetRate()))
 	case b != nil:
 		if s, above := v.contentStuck(); s != "" {

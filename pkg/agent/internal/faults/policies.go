@@ -3,14 +3,13 @@ package faults
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Policies is a list of policies with its faults. It does not change.
@@ -89,13 +88,7 @@ func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) 
 }
 
 // few lists the first names.
-func few(names []string) string {
-	const most = 5
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-	}
-	return strings.Join(names, ", ")
-}
+func few(names []string) string { return phrase.List(names, 5) }
 
 // guardsMore reports whether a policy stops something that another one allows. other may be nil.
 func guardsMore(p, other *catalogv1.Policy) bool {

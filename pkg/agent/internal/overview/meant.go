@@ -11,16 +11,16 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/internal/rename"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tree"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // use is what a request does with the refs that it names.
@@ -236,7 +236,7 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 		rec, ok := n.snap.Get(ref)
 		if shown := catalog.TagDigest(rec); ok && n.use != promotes && shown != digest {
 			return "", "", status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
-				ref, ShortDigest(digest), cmp.Or(ShortDigest(shown), "deleted"))
+				ref, digests.Short(digest), cmp.Or(digests.Short(shown), "deleted"))
 		}
 		return repository, tag, nil
 	}
@@ -257,12 +257,12 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	switch len(found) {
 	case 0:
 		return "", "", status.Errorf(codes.NotFound, "no tag of %s has the digest %s now; 'fanoutctl images' lists them",
-			cmp.Or(repository, "the catalog"), ShortDigest(digest))
+			cmp.Or(repository, "the catalog"), digests.Short(digest))
 	case 1:
 		ref, err := catalog.ParseRef(found[0])
 		return ref.Repository, ref.Tag, err
 	}
-	return "", "", ambiguous(ShortDigest(digest), found)
+	return "", "", ambiguous(digests.Short(digest), found)
 }
 
 // remembers reports whether a tag has a digest somewhere, or had it.

@@ -111,8 +111,5 @@ func FormatTime(t *timestamppb.Timestamp) string {
 	return t.AsTime().UTC().Format("2006-01-02 15:04:05Z")
 }
 
-// ShortDigest returns the beginning of a digest, enough to recognise it.
-func ShortDigest(d string) string { return d[:min(len(d), len("sha256:")+12)] }
-
 // DisplayState returns a state as it is shown: one that was never reported is unknown.
 func DisplayState(state string) string { return cmp.Or(state, "unknown") }

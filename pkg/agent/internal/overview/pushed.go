@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/trust"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -53,7 +53,7 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	}
 	for site, r := range shown {
 		if o.isPush(now, r) && o.whyNotInCatalog(ref) == "" {
-			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, ShortDigest(r.Shown))
+			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
 		}
 	}
 	return rec, note, nil

@@ -5,14 +5,14 @@ import (
 	"slices"
 	"strings"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -110,7 +110,7 @@ func DescribePush(p *treev1.PendingRef) string {
 	case p.GetDigest() == "":
 		what = fmt.Sprintf("it was deleted at %s by %s, and the deletion is not published", p.GetSite(), since)
 	default:
-		what = fmt.Sprintf("%s shows %s since %s, which is not published", p.GetSite(), ShortDigest(p.GetDigest()), since)
+		what = fmt.Sprintf("%s shows %s since %s, which is not published", p.GetSite(), digests.Short(p.GetDigest()), since)
 	}
 	return what + ": " + causes.Reason(p)
 }

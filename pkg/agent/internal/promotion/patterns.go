@@ -12,14 +12,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -198,12 +198,8 @@ func askAll(
 // repositories lists the repositories of some refs, shortened.
 func repositories(refs []catalog.Ref) string {
 	var names []string
-	for _, ref := range refs[:min(len(refs), maxNamed)] {
+	for _, ref := range refs {
 		names = append(names, ref.Repository)
 	}
-	text := strings.Join(names, ", ")
-	if n := len(refs) - maxNamed; n > 0 {
-		text += fmt.Sprintf(" and %d more", n)
-	}
-	return text
+	return phrase.List(names, maxNamed)
 }

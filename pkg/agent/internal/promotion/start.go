@@ -7,13 +7,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/tree"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Plan reads the plan, if there is one, and finds its groups among those that headquarters knows.
@@ -59,7 +59,7 @@ func (pl *Planner) RolledBack(items, unchanged []*catalogv1.RolloutItem, resp *a
 		if len(refs[r.GetId()]) > 1 {
 			were = "these images were"
 		}
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s", firstOf(refs[r.GetId()]), were, catalog.DescribeFault(r),
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s", phrase.List(refs[r.GetId()], maxDetailed), were, catalog.DescribeFault(r),
 			r.GetId()))
 	}
 }

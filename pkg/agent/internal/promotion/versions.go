@@ -5,18 +5,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 const (
@@ -176,16 +176,7 @@ func backwards(changes []*adminv1.VersionChange) []string {
 	if len(back) == 0 {
 		return nil
 	}
-	return []string{"this goes back to older images: " + firstOf(back)}
-}
-
-// firstOf joins the first of many texts in a warning, and counts the others.
-func firstOf(list []string) string {
-	more := ""
-	if n := len(list) - maxDetailed; n > 0 {
-		more = fmt.Sprintf(" and %d more", n)
-	}
-	return strings.Join(list[:min(len(list), maxDetailed)], ", ") + more
+	return []string{"this goes back to older images: " + phrase.List(back, maxDetailed)}
 }
 
 // name returns the version of an image, or else when it was built, or its digest.
@@ -194,5 +185,5 @@ func name(v *adminv1.ImageVersion) string {
 	if v.GetCreated() != nil {
 		built = "the build of " + v.GetCreated().AsTime().UTC().Format("2006-01-02 15:04Z")
 	}
-	return cmp.Or(v.GetVersion(), built, overview.ShortDigest(v.GetDigest()))
+	return cmp.Or(v.GetVersion(), built, digests.Short(v.GetDigest()))
 }

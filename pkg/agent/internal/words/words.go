@@ -4,28 +4,20 @@ package words
 import (
 	"errors"
 	"io/fs"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/wording"
 )
 
 // Count returns a number with its noun, such as "2 refs". The plural is the noun with an s, unless it is given.
 func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) string {
-	switch {
-	case n == 1:
-		return "1 " + noun
-	case len(plural) > 0:
-		return strconv.FormatInt(int64(n), 10) + " " + plural[0]
-	}
-	return strconv.FormatInt(int64(n), 10) + " " + noun + "s"
+	return phrase.Count(n, noun, plural...)
 }
 
 // Bytes returns a size, such as "3.0 GiB".
-func Bytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
+func Bytes(n int64) string { return phrase.Bytes(n) }
 
 // Days returns a duration of whole days, such as "7 days".
 func Days(d time.Duration) string { return Count(int64(d/(24*time.Hour)), "day") }

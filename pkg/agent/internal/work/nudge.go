@@ -3,19 +3,12 @@ package work
 import (
 	"context"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
 )
 
 // Sleep waits for some time. It returns false if ctx ended first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
+func Sleep(ctx context.Context, d time.Duration) bool { return wait.For(ctx, d) == nil }
 
 // Nudge wakes a loop. Several calls of Set before it wakes count as one.
 type Nudge chan struct{}

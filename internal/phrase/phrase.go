@@ -1,0 +1,40 @@
+// Package phrase writes numbers, sizes, lists and long texts for the messages that people read.
+package phrase
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+)
+
+// Count returns a number with its noun, such as "2 refs". The plural is the noun with an s, unless it is given.
+func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) string {
+	switch {
+	case n == 1:
+	case len(plural) > 0:
+		noun = plural[0]
+	default:
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
+}
+
+// Bytes returns a size, such as "1.5 GiB". A negative size counts as zero.
+func Bytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
+
+// List returns at most a number of names, and counts the others: "a, b and 3 more".
+func List(names []string, most int) string {
+	if len(names) <= most {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+}
+
+// Clip shortens a text to at most a number of bytes, and then adds an ellipsis. It never splits a character.
+func Clip(text string, most int) string {
+	if len(text) <= most {
+		return text
+	}
+	return strings.ToValidUTF8(text[:most], "") + "…"
+}
