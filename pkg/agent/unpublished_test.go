@@ -18,19 +18,18 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // raw is the content of a manifest.
@@ -117,7 +116,7 @@ func TestUnpublished(t *testing.T) {
 		t.Errorf("where at headquarters: %v", w)
 	}
 	if text := whereText(w); !strings.Contains(text, "1 of 2 sites delivered") ||
-		!strings.Contains(text, "Not published: s0 shows "+overview.ShortDigest(pushed)) ||
+		!strings.Contains(text, "Not published: s0 shows "+digests.Short(pushed)) ||
 		!strings.Contains(text, "What to do") {
 		t.Errorf("where prints:\n%s", text)
 	}
@@ -126,7 +125,7 @@ func TestUnpublished(t *testing.T) {
 	}
 	for _, site := range []string{"s0", "s1"} {
 		why := hq.why("app/web:1", site)
-		if !strings.HasPrefix(why.GetAnswer(), "s0 shows "+overview.ShortDigest(pushed)) ||
+		if !strings.HasPrefix(why.GetAnswer(), "s0 shows "+digests.Short(pushed)) ||
 			!strings.Contains(why.GetAnswer(), "is not published") || why.GetMend() == "" ||
 			why.GetCause() == "" || len(why.GetUnpublished()) != 1 {
 			t.Errorf("why at %s: %v", site, why)
@@ -153,7 +152,7 @@ func TestUnpublished(t *testing.T) {
 	waitFor(t, "groups below headquarters report it, too", func() error {
 		w, err := gd.whereIs("app/web:1")
 		if text := whereText(w); err != nil || !strings.Contains(text, "1 of 1 site delivered") ||
-			!strings.Contains(text, "Not published: s0 shows "+overview.ShortDigest(pushed)) ||
+			!strings.Contains(text, "Not published: s0 shows "+digests.Short(pushed)) ||
 			!strings.Contains(text, "two sizes") {
 			return fmt.Errorf("%v, %s", err, text)
 		}
@@ -165,7 +164,7 @@ func TestUnpublished(t *testing.T) {
 		}
 		return nil
 	})
-	if why, err := (&admin.Server{Parts: gd.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s1"}); err != nil || !strings.HasPrefix(why.GetAnswer(), "s0 shows "+overview.ShortDigest(pushed)) {
+	if why, err := (&admin.Server{Parts: gd.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s1"}); err != nil || !strings.HasPrefix(why.GetAnswer(), "s0 shows "+digests.Short(pushed)) {
 		t.Errorf("why below headquarters: %v, %v", why, err)
 	}
 
@@ -205,7 +204,7 @@ func TestUnpublished_New(t *testing.T) {
 		})
 	}
 	where := func() error { _, err := hq.whereIs("app/new:1"); return err }
-	says("where", where, "app/new:1 is not in the catalog: s0 shows "+overview.ShortDigest(pushed), "is not published", "next attempt at", "what to do")
+	says("where", where, "app/new:1 is not in the catalog: s0 shows "+digests.Short(pushed), "is not published", "next attempt at", "what to do")
 	waitFor(t, "it is listed at its site", func() error {
 		if p := hq.admin.PendingAt("s0"); len(p.GetRefs()) != 1 ||
 			p.GetRefs()[0].GetAt().GetState() != publish.StateUnpublished ||
