@@ -39,6 +39,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -106,13 +107,14 @@ type Agent struct {
 	started      atomic.Bool   // see Agent.starting
 	reported     atomic.Bool   // see Agent.hasReported
 	serving      chan struct{} // see Agent.Serving
+	reloaded     work.Nudge    // wakes watchFaults
 
 	initialAccess *catalogv1.Access // see applyInitialAccess
 }
 
 // join connects the parts of an agent. Each one uses the site, and parts before it.
 func join(site *local.Site, opts Options) *Agent {
-	a := &Agent{Site: site, opts: opts, serving: make(chan struct{})}
+	a := &Agent{Site: site, opts: opts, serving: make(chan struct{}), reloaded: work.NewNudge()}
 	site.Env = opts.Env.OrReal()
 	if file, ok := opts.Configuration.(fmt.Stringer); ok {
 		site.ConfigFile = file.String()

@@ -17,6 +17,8 @@ const repeatFaults = time.Hour
 // watchFaults logs each fault until it is corrected, and then retries the pushes that waited for that. It ends
 // with ctx.
 func (a *Agent) watchFaults(ctx context.Context) {
+	changed, stop := a.Node.Watch()
+	defer stop()
 	var known []faults.Fault
 	for logged := time.Now(); ; {
 		now, again := a.Faults(), time.Since(logged) >= repeatFaults
@@ -39,6 +41,17 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		}
 		if known = now; !work.Sleep(ctx, time.Second) {
 			return
+		}
+		var repeat <-chan time.Time
+		if len(known) > 0 {
+			repeat = time.After(repeatFaults - time.Since(logged))
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-a.reloaded:
+		case <-repeat:
 		}
 	}
 }

@@ -46,14 +46,15 @@ func (a *Agent) reportHealth(ctx context.Context) {
 		health.StateSince = since
 		a.addBlobs(pending)
 		a.Node.Report(health, pending)
-		if !work.Sleep(ctx, max(reportEvery, 4*time.Since(began))) { // very many refs take time
-			return
-		}
+		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many refs take time
 		select {
 		case <-ctx.Done():
 			return
 		case <-a.Progress.Dirty:
 		case <-tick.C:
+		}
+		if early := time.Until(next); early > 0 && !work.Sleep(ctx, early) {
+			return
 		}
 	}
 }

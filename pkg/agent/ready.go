@@ -15,27 +15,57 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
 
-// keepStatus sets the status of gRPC's health service to that of /readyz, and the status of its service "live" to
-// serving.
-func (a *Agent) keepStatus(ctx context.Context, status *health.Server) {
-	status.SetServingStatus("live", healthv1.HealthCheckResponse_SERVING)
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
-		said := healthv1.HealthCheckResponse_SERVING
-		if !isReady(a.checks()) {
-			said = healthv1.HealthCheckResponse_NOT_SERVING
-		}
-		status.SetServingStatus("", said)
-		select {
-		case <-ctx.Done():
-			status.Shutdown()
-			return
-		case <-tick.C:
-		}
+// healthService is gRPC's health service. Its status is that of /readyz, and its service "live" is always serving.
+// The status is computed only while somebody asks or watches.
+type healthService struct {
+	*health.Server
+	ready func() bool
+}
+
+// newHealthService returns a service that reports that it is not serving once ctx has ended.
+func newHealthService(ctx context.Context, ready func() bool) healthService {
+	s := healthService{health.NewServer(), ready}
+	s.SetServingStatus("live", healthv1.HealthCheckResponse_SERVING)
+	context.AfterFunc(ctx, s.Shutdown)
+	return s
+}
+
+func (s healthService) update() {
+	status := healthv1.HealthCheckResponse_SERVING
+	if !s.ready() {
+		status = healthv1.HealthCheckResponse_NOT_SERVING
 	}
+	s.SetServingStatus("", status)
+}
+
+// Check implements healthv1.HealthServer.
+func (s healthService) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
+	if req.GetService() == "" {
+		s.update()
+	}
+	return s.Server.Check(ctx, req)
+}
+
+// List implements healthv1.HealthServer.
+func (s healthService) List(ctx context.Context, req *healthv1.HealthListRequest) (*healthv1.HealthListResponse, error) {
+	s.update()
+	return s.Server.List(ctx, req)
+}
+
+// Watch implements healthv1.HealthServer.
+func (s healthService) Watch(req *healthv1.HealthCheckRequest, stream healthv1.Health_WatchServer) error {
+	if req.GetService() == "" {
+		s.update()
+		go func() {
+			for work.Sleep(stream.Context(), time.Second) {
+				s.update()
+			}
+		}()
+	}
+	return s.Server.Watch(req, stream)
 }
 
 // Alive asks the running agent through its socket whether it works. If a part of it hangs, Alive returns an error, or

@@ -32,6 +32,7 @@ func (a *Agent) Reload(cfg *config.Config) error {
 	a.httpCert.Store(cert)
 	a.setLimits(cfg.Limits)
 	a.NoteFaults(cfg)
+	a.reloaded.Set()
 	a.Logger.Info("reloaded", "download", int64(cfg.Limits.Download), "upload", int64(cfg.Limits.Upload))
 	return nil
 }

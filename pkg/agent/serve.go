@@ -18,7 +18,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -184,9 +183,7 @@ func (a *Agent) serveGRPC(
 	}
 	server := grpc.NewServer(opts...)
 	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin})
-	status := health.NewServer()
-	healthv1.RegisterHealthServer(server, status)
-	g.Go(func() error { a.keepStatus(ctx, status); return nil })
+	healthv1.RegisterHealthServer(server, newHealthService(ctx, func() bool { return isReady(a.checks()) }))
 	if fabric {
 		transferv1.RegisterTransferServiceServer(server, a.transfer)
 		joinv1.RegisterJoinServiceServer(server, a.issuer)

@@ -402,7 +402,7 @@ func (a *attachClient) watchForParent(h *liveStream) {
 // link, so it ends a stream much later.
 func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
 	cfg := &a.l.n.cfg
-	for pause(h.ctx, cfg.Timeouts.Stream) {
+	for pause(h.ctx, max(cfg.Timeouts.Stream, cfg.Timeouts.silence()-h.quiet())) {
 		for _, other := range cfg.Parents {
 			if other == routes.gate.Addr || h.quiet() < cfg.Timeouts.silence() {
 				continue

@@ -25,6 +25,9 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	for ctx.Err() == nil {
 		site, raftAddr := leader(r)
 		if site == "" || site == n.cfg.Site {
+			if term, isRoot := n.RootContext(ctx); isRoot {
+				<-term.Done()
+			}
 			select {
 			case <-ctx.Done():
 			case <-changed:

@@ -48,6 +48,7 @@ func (l *leadership) reconcile() {
 		case <-l.ctx.Done():
 			return
 		case <-tick.C:
+			continue // there is no burst of changes to wait for
 		case <-wake:
 		case <-changed:
 		}

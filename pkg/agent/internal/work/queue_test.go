@@ -342,3 +342,24 @@ func TestPaceSpreadsQuestionsAndEndsInTime(t *testing.T) {
 		}
 	})
 }
+
+// TestServe: as many keys as the limit allows are handled at once, and Serve returns after the last call.
+func TestServe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := NewQueue()
+		for _, repository := range []string{"a", "b", "c", "d", "e", "f", "g"} {
+			q.Add(Key{Repository: repository})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+		defer cancel()
+		began, handled := time.Now(), make(chan Key, 7)
+		q.Serve(ctx, 3, func(k Key) {
+			time.Sleep(time.Minute)
+			q.Done(k, 0)
+			handled <- k
+		})
+		if took := time.Since(began); len(handled) != 6 || took != 2*time.Minute {
+			t.Errorf("%d keys were handled in %s, want 6 in 2m", len(handled), took)
+		}
+	})
+}
