@@ -2,13 +2,13 @@ package main
 
 import (
 	"fmt"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -162,25 +162,12 @@ func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
 			continue
 		}
 		*x.to = x.value
-		if err := absolute(x.to); err != nil {
+		if err := abspath.Resolve(x.to); err != nil {
 			return err
 		}
 	}
 	if cmd.Flags().Changed("trust-domain") {
 		c.TLS.TrustDomain = a.flags.tls.TrustDomain
-	}
-	return nil
-}
-
-// absolute makes the paths of files absolute, before they are stored for a process that may run in another directory.
-func absolute(files ...*string) (err error) {
-	for _, file := range files {
-		if *file == "" {
-			continue
-		}
-		if *file, err = filepath.Abs(*file); err != nil {
-			return err
-		}
 	}
 	return nil
 }

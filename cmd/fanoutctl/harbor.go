@@ -2,11 +2,14 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/replication"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
@@ -88,6 +91,19 @@ func (a *app) harborClients(f *harborFlags, urls ...string) ([]*harbor.Client, e
 		clients = append(clients, c)
 	}
 	return clients, nil
+}
+
+// migrate calls f with the Harbor that the flags name, and the fabric.
+func (a *app) migrate(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
+	clients, err := a.harborClients(flags, flags.url)
+	if err != nil {
+		return err
+	}
+	defer clients[0].Close()
+	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		return f(ctx, replication.Migration{Harbor: clients[0], Fabric: client.Fabric{Agent: c},
+			Notify: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }})
+	})
 }
 
 // nth returns an element of a list, or its only one.

@@ -1,19 +1,9 @@
 package main
 
 import (
-	"context"
-	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
-
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/atomicfile"
-	"github.com/fanout-io/fanout/pkg/harbor"
-	"github.com/fanout-io/fanout/pkg/harbor/rules"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/replication"
 )
 
 func (a *app) harborImportCommand() *cobra.Command {
@@ -38,29 +28,12 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			if err != nil {
 				return err
 			}
-			ctx, cancel := a.bounded(cmd.Context())
-			defer cancel()
-			var harbors []rules.Harbor
 			for _, c := range clients {
 				defer c.Close()
-				h, err := readRules(ctx, c)
-				if err != nil {
-					return err
-				}
-				harbors = append(harbors, h)
 			}
-			there, err := filepath.Abs(dir) // the files are read later, perhaps elsewhere
-			if err != nil {
-				return err
-			}
-			files, err := rules.ConvertInto(there, harbors)
-			if errors.Is(err, rules.ErrNoRules) {
-				return &advice.Problem{What: err.Error(), Hint: "If other Harbors have the rules, give their addresses, too.", Err: err}
-			}
-			if err != nil {
-				return err
-			}
-			doc, err := writeRules(dir, files)
+			ctx, cancel := a.bounded(cmd.Context())
+			defer cancel()
+			doc, err := replication.Import(ctx, dir, clients)
 			if err != nil {
 				return err
 			}
@@ -70,41 +43,4 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 	f = a.harborLogins(cmd)
 	cmd.Flags().StringVar(&dir, "dir", "fanout-rules", "directory to write to")
 	return cmd
-}
-
-// readRules reads the replication rules of a Harbor, and what their names are about.
-func readRules(ctx context.Context, c *harbor.Client) (h rules.Harbor, err error) {
-	h.URL = c.URL()
-	if h.Policies, err = c.Policies(ctx); err != nil {
-		return h, err
-	}
-	if h.Registries, err = c.Registries(ctx); err != nil {
-		return h, err
-	}
-	if h.ExternalURL, err = c.ExternalURL(ctx); err != nil {
-		return h, err
-	}
-	h.Repositories, err = c.Repositories(ctx)
-	return h, err
-}
-
-// writeRules writes the files, and overwrites none.
-func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
-	doc := view.ImportedRules{SchemaVersion: view.SchemaVersion}
-	for _, f := range files {
-		path := filepath.Join(dir, f.Name())
-		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return doc, &advice.Problem{What: path + " exists; it is not overwritten", Hint: "Choose another directory with --dir.", Err: err}
-		}
-		doc.Files = append(doc.Files, view.ImportedFile{File: path, Site: f.Site, Group: f.Group, Registry: f.Registry, Rules: f.Rules, Notes: f.Notes})
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return doc, err
-	}
-	for i, f := range files {
-		if err := atomicfile.Create(doc.Files[i].File, f.Text, 0o644); err != nil {
-			return doc, err
-		}
-	}
-	return doc, nil
 }

@@ -13,9 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"go.yaml.in/yaml/v3"
-
-	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -294,20 +291,6 @@ func TestHarborSetup_Authority(t *testing.T) {
 			t.Errorf("%+v: %v, %+v\n%s", tt, err, r, text)
 		}
 	}
-
-	// What the service can't read is copied for it.
-	etc := t.TempDir()
-	s := &harborSetup{harborFlags: &harborFlags{caFile: authority}, secretFile: filepath.Join(dir, "registry-password"),
-		configFile: filepath.Join(etc, "fanoutd.yaml"), systemd: &service.Systemd{}}
-	if err := s.adoptFiles(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if s.caFile != filepath.Join(etc, "registry-ca.crt") || s.doc.Account.PasswordFile != filepath.Join(etc, "registry-password") || len(s.doc.Notes) != 2 {
-		t.Errorf("%s, %+v", s.caFile, s.doc)
-	}
-	if _, err := harbor.New(harbor.Config{URL: srv.URL, CAFile: s.caFile}); err != nil {
-		t.Error(err)
-	}
 }
 
 // TestHarborSetup_Below: sites below headquarters need no webhooks, and no rights for them.
@@ -457,35 +440,5 @@ func TestHarborSetup_OneAddress(t *testing.T) {
 	}
 	if hooks := h.Webhooks("app"); secrets[0] != secrets[1] || len(hooks) != 1 || hooks[0].Targets[0].AuthHeader != secrets[0] {
 		t.Errorf("%q, %+v", secrets, hooks)
-	}
-}
-
-func TestHookAddress(t *testing.T) {
-	t.Parallel()
-	const here, there = "http://127.0.0.1:80", "https://harbor.example.com"
-	for _, tt := range []struct{ more, harbor, address, listen string }{
-		{"", here, "http://127.0.0.1:7402/hooks/harbor", "127.0.0.1:7402"},
-		{"", there, "", ""},
-		{"advertise: 10.0.0.1:7400", here, "http://10.0.0.1:7402/hooks/harbor", "0.0.0.0:7402"},
-		{"advertise: 127.0.0.5:7400}\nhttp: {listen: ':80'", here, "http://127.0.0.5:80/hooks/harbor", ":80"},
-		{"advertise: 10.0.0.1:7400", there, "http://10.0.0.1:7402/hooks/harbor", "0.0.0.0:7402"},
-		{"advertise: hq-a.example.com:7400}\nhttp: {listen: '0.0.0.0:80', tls: {cert: a, key: b}", there, "https://hq-a.example.com:80/hooks/harbor", "0.0.0.0:80"},
-		{"advertise: hq-a:7400}\nhttp: {listen: ':80', hosts: [fanout.example.com]", there, "http://fanout.example.com:80/hooks/harbor", ":80"},
-		{"advertise: hq-a:7400}\nhttp: {listen: '10.0.0.7:80'", there, "http://10.0.0.7:80/hooks/harbor", "10.0.0.7:80"},
-	} {
-		cfg := &config.Config{HTTP: config.HTTP{Listen: config.DefaultHTTPListen}}
-		if err := yaml.Unmarshal([]byte("fabric: {"+tt.more+"}"), cfg); err != nil {
-			t.Fatal(err)
-		}
-		if tt.more == "" {
-			cfg.Fabric.Advertise = "127.0.0.1:7400"
-		}
-		got := hookAddress(cfg, tt.harbor)
-		if doubt := hookDoubt(got); (doubt != "") != strings.Contains(got, "127.") {
-			t.Errorf("%s: %q", got, doubt)
-		}
-		if got != tt.address || got != "" && hookListen(cfg, got) != tt.listen {
-			t.Errorf("%+v: %s, %s", tt, got, hookListen(cfg, got))
-		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/internal/shell"
@@ -269,7 +270,7 @@ func (a *app) found(s *firstSite, note string) {
 
 // place sets the paths of the site, and checks that it can be written there.
 func (s *firstSite) place() error {
-	if err := absolute(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
+	if err := abspath.Resolve(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
 	in := func(parts ...string) string { return filepath.Join(append([]string{s.Dir}, parts...)...) }

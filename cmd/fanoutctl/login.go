@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/textfile"
@@ -172,7 +173,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		return &advice.Problem{What: what, Usage: true,
 			Hint: "Set --server HOST:PORT, --tls-ca and --trust-domain without a certificate, or use a context that has them (fanoutctl config set)."}
 	}
-	if err := absolute(&f.conf.CAFile); err != nil {
+	if err := abspath.Resolve(&f.conf.CAFile); err != nil {
 		return err
 	}
 	if f.secretFile != "" {

@@ -85,10 +85,10 @@ this agent knows itself, and the exit code is 1.`,
 // partly returns an error if the output shows only what one agent knows. A watch continues instead, until
 // there is a root again.
 func partly(watch bool, noRoot string) error {
-	if watch || noRoot == "" {
+	if watch {
 		return nil
 	}
-	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noRoot))
+	return client.Partial(noRoot)
 }
 
 // foldFrom is the number of groups above which a terminal hides healthy subtrees.

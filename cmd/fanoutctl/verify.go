@@ -131,7 +131,7 @@ func oneTree(ctx context.Context, c *client.Client) (*adminv1.TreeResponse, erro
 	var tree *adminv1.TreeResponse
 	err := client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
 		tree = t
-		return partly(false, t.GetNoRoot())
+		return client.Partial(t.GetNoRoot())
 	})
 	return tree, err
 }

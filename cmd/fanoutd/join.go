@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/discover"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/internal/shell"
@@ -96,13 +97,8 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 			return err
 		}
 	}
-	for _, dir := range []*string{&s.Dir, &s.DataDir, &s.Registry.Data} {
-		if *dir == "" {
-			continue
-		}
-		if *dir, err = filepath.Abs(*dir); err != nil {
-			return err
-		}
+	if err := abspath.Resolve(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
+		return err
 	}
 	systemd := service.Find(s.Dir)
 	if n.service && systemd == nil {

@@ -379,6 +379,28 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
+// commandLogic are packages of fanoutctl that know nothing of its command line, its terminal and its connection.
+var commandLogic = []string{"cmd/fanoutctl/internal/replication", "cmd/fanoutctl/internal/harborsetup"}
+
+func TestCommandLogic(t *testing.T) {
+	forbidden := []string{"github.com/spf13/cobra", "github.com/spf13/pflag", "golang.org/x/term",
+		module + "/cmd/fanoutctl/internal/screen", module + "/cmd/fanoutctl/internal/client"}
+	found := 0
+	for _, p := range load(t) {
+		if rel, _ := p.rel(); slices.Contains(commandLogic, rel) {
+			found++
+			for _, dep := range p.Deps {
+				if belowAny(dep, forbidden) {
+					t.Errorf("%s depends on %s: let the command pass in what it needs", rel, dep)
+				}
+			}
+		}
+	}
+	if found != len(commandLogic) {
+		t.Errorf("%d of the packages %v exist", found, commandLogic)
+	}
+}
+
 // TestTimeZones: the commands know the time zones of plans on every machine, even without a time zone
 // database.
 func TestTimeZones(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/internal/wording"
@@ -65,14 +66,8 @@ func Registry(ctx context.Context, r *config.Registry, password, file string) (F
 type finder struct{ dockerCerts, file string }
 
 func (f finder) registry(ctx context.Context, r *config.Registry, password string) (Finding, error) {
-	for _, file := range []*string{&r.PasswordFile, &r.CAFile} { // the agent may run in another directory
-		if *file == "" {
-			continue
-		}
-		var err error
-		if *file, err = filepath.Abs(*file); err != nil {
-			return Finding{}, err
-		}
+	if err := abspath.Resolve(&r.PasswordFile, &r.CAFile); err != nil { // the agent may run in another directory
+		return Finding{}, err
 	}
 	if r.URL == "embedded" || r.URL == "none" {
 		r.Type, r.URL = r.URL, ""

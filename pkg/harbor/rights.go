@@ -20,16 +20,13 @@ type Right struct {
 // String returns the right as Harbor's web page names it.
 func (r Right) String() string { return r.Resource + " " + r.Action }
 
-// listRobots is the only way for an account to learn when it expires.
-var listRobots = Right{true, "robot", "list", "warn before this account expires"}
-
 // AgentRights returns all that the robot account of an agent needs in the newest Harbor. Webhooks are only for
 // headquarters.
 func AgentRights(webhooks bool) []Right {
 	rights := []Right{
 		{true, "project", "create", "create projects that are missing here"},
 		{true, "catalog", "read", "list the repositories"},
-		listRobots,
+		{true, "robot", "list", "warn before this account expires"}, // an account has no other way to learn it
 		{false, "project", "read", "leave out proxy caches, and give new projects below the same settings"},
 		{false, "quota", "read", "say before a delivery that a quota is too small, and give new projects below the same one"},
 		{false, "repository", "pull", "read images"},

@@ -67,22 +67,6 @@ func (r *Robot) Expiry() time.Time {
 // ExpiresSoon reports whether the account has expired, or will within 30 days.
 func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expiry()) < expiryNotice }
 
-// RevokeHarmful removes the rights with which the account does not work in a version, and returns them.
-func (r *Robot) RevokeHarmful(v Version) (revoked []Right) {
-	for i := range r.Permissions {
-		p := &r.Permissions[i]
-		p.Access = slices.DeleteFunc(p.Access, func(a Access) bool {
-			right := Right{System: p.Kind == systemLevel, Resource: a.Resource, Action: a.Action}
-			if v.harmedBy(right) {
-				revoked = append(revoked, right)
-			}
-			return v.harmedBy(right)
-		})
-	}
-	r.Permissions = slices.DeleteFunc(r.Permissions, func(p Permission) bool { return len(p.Access) == 0 })
-	return revoked
-}
-
 // Lacks returns which of the rights the account does not have everywhere.
 func (r *Robot) Lacks(rights []Right) []Right {
 	return slices.DeleteFunc(slices.Clone(rights), func(right Right) bool {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/harborrights"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
@@ -49,9 +50,9 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err != nil {
 		return []Check{Unknown(rightsInHarbor, "Harbor does not tell its version: "+words.Error(err))}
 	}
-	command, rights := d.HarborSetup(false), version.AgentRights(d.Config.Webhook.URL != "")
+	command, rights := d.HarborSetup(false), harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
-	if err := version.Check(); err != nil {
+	if err := harborrights.Check(version); err != nil {
 		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
 	} else if len(projects) > 0 {
 		out = append(out, checkHarborRights(ctx, client, projects[0], rights, command))

@@ -1,10 +1,11 @@
-package main
+package harborsetup
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,6 +33,21 @@ type setupMachine struct {
 	etc, home string
 }
 
+// startHarbor returns a fake Harbor and its address.
+func startHarbor(t *testing.T) (h *harbortest.Harbor, url string) {
+	h = harbortest.New(harbortest.Config{NoAccount: true})
+	srv := httptest.NewServer(h)
+	t.Cleanup(func() { srv.Close(); h.Close() })
+	return h, srv.URL
+}
+
+// changes returns the requests since the last call that may have changed a Harbor.
+func changes(h *harbortest.Harbor) []harbortest.Request {
+	return slices.DeleteFunc(h.Requests(), func(r harbortest.Request) bool {
+		return r.Method == http.MethodGet || r.Method == http.MethodHead
+	})
+}
+
 func newSetupMachine(t *testing.T) *setupMachine {
 	h, url := startHarbor(t)
 	h.SetProject("app", harbortest.Project{})
@@ -46,6 +62,11 @@ func (m *setupMachine) write(file, text string) {
 }
 
 func (m *setupMachine) file() string { return filepath.Join(m.etc, "fanoutd.yaml") }
+
+// writeConfig writes the configuration of an agent at headquarters, with further lines.
+func (m *setupMachine) writeConfig(more string) {
+	m.write(m.file(), "site: hq-a\ngroup: hq\ndataDir: /data\nraft: {listen: '127.0.0.1:7401'}\nfabric: {listen: '127.0.0.1:7400'}\n"+more)
+}
 
 // create creates an account in a Harbor, and returns its secret.
 func (m *setupMachine) create(url, name, description string) string {
@@ -76,7 +97,7 @@ func (m *setupMachine) configure(url, username, passwordFile string) *config.Con
 	if username != "" {
 		login = ", username: " + username + ", passwordFile: '" + passwordFile + "'"
 	}
-	writeConfig(m.t, m.etc, "registry: {type: harbor, url: '"+url+"'"+login+"}\nwebhook: {url: 'http://127.0.0.1:7402/hooks/harbor', secretFile: '"+secret+"'}\n")
+	m.writeConfig("registry: {type: harbor, url: '" + url + "'" + login + "}\nwebhook: {url: 'http://127.0.0.1:7402/hooks/harbor', secretFile: '" + secret + "'}\n")
 	return m.read()
 }
 
@@ -97,19 +118,21 @@ func (m *setupMachine) read() *config.Config {
 	return cfg
 }
 
-// setup runs the command. hides: the service of the agent can't read what is outside of its directory.
-func (m *setupMachine) setup(s harborSetup, hides bool) (view.HarborSetup, error) {
+// setup runs a setup. hides: the service of the agent can't read what is outside of its directory.
+func (m *setupMachine) setup(o Options, hides bool) (*view.HarborSetup, error) {
 	m.t.Helper()
-	s.harborFlags, s.configFile = &harborFlags{url: m.url}, m.file()
-	if err := s.readConfig(func(string) string { return "" }, false); err != nil {
-		return view.HarborSetup{}, err
+	o.URL, o.ConfigFile, o.Env = m.url, m.file(), os.LookupEnv
+	o.FindService = func(string) *service.Systemd {
+		if hides {
+			return &service.Systemd{}
+		}
+		return nil
 	}
-	if hides && s.config != nil {
-		s.runBy(&service.Systemd{})
+	s, err := New(o)
+	if err != nil {
+		return nil, err
 	}
-	s.harbor = m.administrator(m.url)
-	err := s.run(m.t.Context())
-	return s.doc, err
+	return s.Run(m.t.Context(), m.administrator(m.url))
 }
 
 // logsIn reports whether an agent with this configuration can log in to its registry.
@@ -119,7 +142,7 @@ func (m *setupMachine) logsIn(r config.Registry) bool {
 	if err != nil || r.Username == "" {
 		return false
 	}
-	works, err := (&harborSetup{harborFlags: &harborFlags{}, harbor: m.administrator(r.URL)}).logsIn(context.Background(), r.Username, textfile.Value(password))
+	works, err := logsIn(m.t.Context(), r.URL, "", r.Username, textfile.Value(password))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -157,7 +180,7 @@ func (m *setupMachine) obey(settings string) *config.Config {
 	}
 	text, err := os.ReadFile(m.file())
 	if errors.Is(err, os.ErrNotExist) {
-		writeConfig(m.t, m.etc, settings)
+		m.writeConfig(settings)
 		return m.read()
 	}
 	if err != nil {
@@ -224,21 +247,21 @@ var setupLogins = map[string]func(m *setupMachine, password string) *config.Conf
 	},
 }
 
-// TestHarborSetup_InUse: whatever the agent uses now and wherever the secrets are written, it can log in until it is
+// TestSetup_InUse: whatever the agent uses now and wherever the secrets are written, it can log in until it is
 // restarted, no password is lost, the agent has its account after what the command has told, and then there is nothing to do.
-func TestHarborSetup_InUse(t *testing.T) {
+func TestSetup_InUse(t *testing.T) {
 	t.Parallel()
 	for login, configure := range setupLogins {
-		for files, choose := range map[string]func(m *setupMachine) harborSetup{
-			"the usual files": func(*setupMachine) harborSetup { return harborSetup{} },
-			"the usual file": func(m *setupMachine) harborSetup {
-				return harborSetup{secretFile: filepath.Join(m.etc, "registry-password")}
+		for files, choose := range map[string]func(m *setupMachine) Options{
+			"the usual files": func(*setupMachine) Options { return Options{} },
+			"the usual file": func(m *setupMachine) Options {
+				return Options{PasswordFile: filepath.Join(m.etc, "registry-password")}
 			},
-			"another file":      func(m *setupMachine) harborSetup { return harborSetup{secretFile: filepath.Join(m.home, "new")} },
-			"another directory": func(m *setupMachine) harborSetup { return harborSetup{secretsDir: m.home} },
-			"the file of somebody else": func(m *setupMachine) harborSetup {
+			"another file":      func(m *setupMachine) Options { return Options{PasswordFile: filepath.Join(m.home, "new")} },
+			"another directory": func(m *setupMachine) Options { return Options{SecretsDir: m.home} },
+			"the file of somebody else": func(m *setupMachine) Options {
 				m.write(filepath.Join(m.home, "registry-password"), "of somebody else")
-				return harborSetup{secretsDir: m.home}
+				return Options{SecretsDir: m.home}
 			},
 		} {
 			for _, how := range []struct{ hides, write bool }{{}, {write: true}, {hides: true}, {hides: true, write: true}} {
@@ -250,7 +273,7 @@ func TestHarborSetup_InUse(t *testing.T) {
 						return // there is no agent, and nothing to write to
 					}
 					flags := choose(m)
-					flags.write = how.write
+					flags.Write = how.write
 					m.checkSetup(running, flags, how.hides, files == "the file of somebody else")
 				})
 			}
@@ -259,11 +282,21 @@ func TestHarborSetup_InUse(t *testing.T) {
 }
 
 // checkSetup runs the command beside an agent with a configuration. refused: the chosen file has something else.
-func (m *setupMachine) checkSetup(running *config.Config, flags harborSetup, hides, refused bool) {
+func (m *setupMachine) checkSetup(running *config.Config, flags Options, hides, refused bool) {
 	t := m.t
 	worked := running != nil && m.logsIn(running.Registry)
 	before := m.contents()
+	dry := flags
+	dry.DryRun = true
+	changes(m.h)
+	planned, _ := m.setup(dry, hides)
+	if got := changes(m.h); len(got) > 0 || !maps.Equal(before, m.contents()) {
+		t.Errorf("a dry run has changed something: %q, %q", got, m.contents())
+	}
 	doc, err := m.setup(flags, hides)
+	if (planned == nil) != (doc == nil) || doc != nil && planned.Account.PasswordChange != doc.Account.PasswordChange {
+		t.Errorf("a dry run says %+v, and the setup %+v", planned, doc)
+	}
 	if worked && !m.logsIn(running.Registry) {
 		t.Errorf("the agent can't log in any more: %v", err)
 	}
@@ -311,17 +344,35 @@ func (m *setupMachine) checkSetup(running *config.Config, flags harborSetup, hid
 	}
 }
 
-// TestHarborSetup_Unreadable: who can't read the password of the agent doesn't replace it.
-func TestHarborSetup_Unreadable(t *testing.T) {
+// TestSetup_Unreadable: who can't read the password of the agent doesn't replace it.
+func TestSetup_Unreadable(t *testing.T) {
 	t.Parallel()
 	m := newSetupMachine(t)
 	m.create(m.url, "fanout-hq-a", "agent of fanout at hq-a")
 	m.configure(m.url, siteAccount, m.etc) // nobody can read a directory like a file, not even root
 	changes(m.h)
-	if _, err := m.setup(harborSetup{secretsDir: m.home}, false); err == nil || !strings.Contains(err.Error(), "its password can't be read") || len(changes(m.h)) > 0 {
+	if _, err := m.setup(Options{SecretsDir: m.home}, false); err == nil || !strings.Contains(err.Error(), "its password can't be read") || len(changes(m.h)) > 0 {
 		t.Error(err)
 	}
-	if _, err := m.setup(harborSetup{secretsDir: m.home, robot: "another"}, false); err != nil {
+	if _, err := m.setup(Options{SecretsDir: m.home, Robot: "another"}, false); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestSetup_Adopt: the service gets copies of the files that it can't read.
+func TestSetup_Adopt(t *testing.T) {
+	t.Parallel()
+	m := newSetupMachine(t)
+	m.configure(m.url, "", "")
+	authority, copied := filepath.Join(m.home, "ca.crt"), filepath.Join(m.etc, "registry-ca.crt")
+	m.write(authority, "the authority")
+	doc, err := m.setup(Options{CAFile: authority, PasswordFile: filepath.Join(m.home, "password"), Write: true}, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, notes := m.read().Registry, strings.Join(doc.Notes, "\n")
+	if r.CAFile != copied || m.contents()[copied] != "the authority" || strings.Count(notes, "uses the copy") != 2 ||
+		r.PasswordFile != filepath.Join(m.etc, "registry-password") || doc.Account.PasswordFile != r.PasswordFile {
+		t.Errorf("%+v, %+v", r, doc)
 	}
 }

@@ -1,0 +1,95 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Partial returns an error if the agent has answered without the root of its group. noRoot is its reason.
+func Partial(noRoot string) error {
+	if noRoot == "" {
+		return nil
+	}
+	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noRoot))
+}
+
+// Fabric implements replication.Fabric with calls to an agent. That interface describes the methods.
+type Fabric struct{ Agent *Client }
+
+func (f Fabric) Tree(ctx context.Context) (tree *adminv1.TreeResponse, err error) {
+	err = Each(ctx, Silence, f.Agent.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
+		tree = r
+		return Partial(r.GetNoRoot())
+	})
+	return tree, err
+}
+
+func (f Fabric) Group(ctx context.Context, path string) (*adminv1.DescribeResponse, error) {
+	return Call(ctx, f.Agent.Describe, &adminv1.DescribeRequest{Name: "group/" + path})
+}
+
+func (f Fabric) Images(ctx context.Context) (refs []catalog.Ref, err error) {
+	err = Each(ctx, Silence, f.Agent.Images, &adminv1.ImagesRequest{}, func(r *adminv1.ImagesResponse) error {
+		ref, err := catalog.ParseRef(r.GetRef())
+		refs = append(refs, ref)
+		return err
+	})
+	return refs, err
+}
+
+func (f Fabric) Access(ctx context.Context) (*catalogv1.Access, error) {
+	r, err := Call(ctx, f.Agent.Access, &adminv1.AccessRequest{})
+	return r.GetAccess(), err
+}
+
+func (f Fabric) Pending(ctx context.Context, site string, page func(*adminv1.PendingResponse)) error {
+	req := &adminv1.PendingRequest{Site: site, All: true}
+	return Each(ctx, Silence, f.Agent.Pending, req, func(r *adminv1.PendingResponse) error {
+		page(r)
+		return nil
+	})
+}
+
+func (f Fabric) Shown(ctx context.Context, site string, refs []string) (map[string]string, error) {
+	// With a nonce, the site asks its registry.
+	r, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
+	shown := map[string]string{}
+	for _, x := range r.GetReceipts() {
+		if x.GetAsked() {
+			shown[x.GetRef()] = x.GetShown()
+		}
+	}
+	return shown, err
+}
+
+func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := f.Agent.Publish(ctx, &adminv1.PublishRequest{Ref: ref.String()})
+	if err == nil {
+		_, err = stream.Recv() // now it is published; later messages are about its copies
+	}
+	if code := status.Code(err); code == codes.NotFound || code == codes.FailedPrecondition {
+		return nil
+	}
+	return err
+}
+
+func (f Fabric) TakeOver(ctx context.Context, name string, sites, repositories []string) error {
+	_, err := Call(ctx, f.Agent.TakeOver, &adminv1.TakeOverRequest{Rule: name, Sites: sites, Repositories: repositories})
+	return err
+}
+
+func (f Fabric) GiveBack(ctx context.Context, name string) error {
+	_, err := Call(ctx, f.Agent.TakeOver, &adminv1.TakeOverRequest{Rule: name, Undo: true})
+	return err
+}

@@ -1,0 +1,85 @@
+package harborsetup
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/textfile"
+)
+
+// secretFile is a file for a secret, as it was read.
+type secretFile struct {
+	path string
+	text string // "" if the file does not exist
+	err  error  // why it can't be read
+}
+
+func readSecret(path string) secretFile {
+	b, err := bounded.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	return secretFile{path, textfile.Value(b), err}
+}
+
+// writeSecret writes a file that only the agent can read. If it had other content, that stays beside it.
+func (s *Setup) writeSecret(path, secret string) error {
+	old, err := atomicfile.Supersede(path, []byte(secret+"\n"))
+	if err == nil && old != "" {
+		s.note("The earlier content of %s is in %s.", path, old)
+	}
+	return err
+}
+
+// otherPasswordFile is for the account's secret if the usual file has the password of another account.
+func (s *Setup) otherPasswordFile() string {
+	return filepath.Join(filepath.Dir(s.want.passwordFile), "robot-password")
+}
+
+// checkFiles returns an error if a file that is missing can't be written. It runs before anything changes.
+func (s *Setup) checkFiles() error {
+	if s.opts.DryRun {
+		return nil
+	}
+	secrets := []string{s.want.passwordFile}
+	if s.want.hook != "" {
+		secrets = append(secrets, s.want.hookSecretFile)
+	}
+	for _, path := range secrets {
+		if f := readSecret(path); f.err != nil || f.text == "" {
+			if err := checkSecretFile(path); err != nil {
+				return err
+			}
+		}
+	}
+	if s.opts.Write {
+		return writableBeside(s.agent.file)
+	}
+	return nil
+}
+
+// checkSecretFile returns an error if a secret can't be written to a file.
+func checkSecretFile(path string) error {
+	if err := writableBeside(path); err != nil {
+		return &advice.Problem{What: err.Error(), Err: err,
+			Hint: "Run the command as root, or choose another directory with --secrets-dir."}
+	}
+	return nil
+}
+
+// writableBeside returns an error if nothing can be created in the directory of a file. It creates the directory.
+func writableBeside(path string) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	probe, err := os.CreateTemp(filepath.Dir(path), ".setup.*")
+	if err != nil {
+		return err
+	}
+	return errors.Join(probe.Close(), os.Remove(probe.Name()))
+}

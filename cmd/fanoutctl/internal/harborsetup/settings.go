@@ -1,0 +1,120 @@
+package harborsetup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/yamledit"
+	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// setting is a key of the agent's configuration, as it is and as it should be.
+type setting struct{ section, key, have, want string }
+
+// missing returns the keys that must change in a configuration.
+func (t target) missing(have *config.Config) []setting {
+	r := have.Registry
+	if u, err := harbor.CleanURL(r.URL); err == nil {
+		r.URL = u
+	}
+	all := []setting{
+		{"registry", "type", r.Type, registry.TypeHarbor},
+		{"registry", "url", r.URL, t.url},
+		{"registry", "username", r.Username, t.username},
+		{"registry", "passwordFile", r.PasswordFile, t.passwordFile},
+		{"registry", "caFile", r.CAFile, t.caFile},
+	}
+	if t.hook != "" {
+		all = append(all,
+			setting{"http", "listen", have.HTTP.Listen, cmp.Or(t.listen, have.HTTP.Listen)},
+			setting{"webhook", "url", have.Webhook.URL, t.hook},
+			setting{"webhook", "secretFile", have.Webhook.SecretFile, t.hookSecretFile})
+	}
+	return slices.DeleteFunc(all, func(x setting) bool { return x.have == x.want })
+}
+
+// describe returns settings as lines of the configuration.
+func describe(settings []setting) string {
+	var out strings.Builder
+	for i, x := range settings {
+		if i == 0 || x.section != settings[i-1].section {
+			out.WriteString(x.section + ":\n")
+		}
+		if x.section == "http" {
+			out.WriteString("  # for Harbor. Let a firewall keep others out: the web page may have no login\n")
+		}
+		value, _ := yaml.Marshal(x.want) // it never fails for a string
+		fmt.Fprintf(&out, "  %s: %s", x.key, value)
+	}
+	return out.String()
+}
+
+// embeddedKeys are the keys of the section "registry" that only the agent's own registry has.
+var embeddedKeys = []string{"listen", "data", "gc", "tls", "auth"}
+
+// edit returns the agent's configuration with some settings, and the keys that had to be removed for them.
+// Everything else stays as it is.
+func (a agent) edit(settings []setting) (text string, removed []string, err error) {
+	decoded, flaw := textfile.Decode(a.text)
+	if flaw != nil {
+		return "", nil, errors.New(flaw.Text)
+	}
+	text = string(decoded)
+	if a.config.Registry.Type == "embedded" {
+		for _, key := range embeddedKeys {
+			before := text
+			if text, err = yamledit.Set(text, "registry", key, ""); err != nil {
+				return "", nil, err
+			}
+			if text != before {
+				removed = append(removed, "registry."+key)
+			}
+		}
+	}
+	for _, x := range settings {
+		if text, err = yamledit.Set(text, x.section, x.key, x.want); err != nil {
+			return "", nil, err
+		}
+	}
+	return text, removed, nil
+}
+
+// writeConfig changes settings in the agent's configuration, if the result is valid.
+func (s *Setup) writeConfig(settings []setting) error {
+	if len(settings) == 0 {
+		return nil
+	}
+	text, removed, err := s.agent.edit(settings)
+	if err == nil {
+		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
+	}
+	if err != nil {
+		return &advice.Problem{What: fmt.Sprintf("%s was not changed: %v", s.agent.file, err),
+			Hint: "Set these lines yourself.", Err: err}
+	}
+	file, err := filepath.EvalSymlinks(s.agent.file)
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(file)
+	if err != nil {
+		return err
+	}
+	if err := atomicfile.Replace(file, []byte(text), info.Mode().Perm()); err != nil {
+		return err
+	}
+	s.doc.Written, s.doc.Removed = true, removed
+	return nil
+}

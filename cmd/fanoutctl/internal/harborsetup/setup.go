@@ -1,0 +1,225 @@
+// Package harborsetup prepares a Harbor for the agent on this machine, and removes that again. It gives the
+// agent a robot account, gives the projects of headquarters a webhook, stores both secrets, and finds the lines
+// that the agent's configuration needs.
+//
+// Each step reads what exists, decides what must change, and changes only that. So a setup can be repeated, and
+// it continues one that has failed.
+//
+// The agent keeps its configuration until somebody restarts it, so what it uses must keep working. A file that
+// the configuration names gets other content only if its password no longer works. An account gets a new secret
+// only if no file has one that works, and no other agent uses the account.
+package harborsetup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/abspath"
+	"github.com/fanout-io/fanout/internal/service"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Options are what the user asks for. What is empty follows from the agent's configuration.
+type Options struct {
+	URL    string // of Harbor; required
+	CAFile string // the authority of Harbor's certificate
+
+	ConfigFile string // of the agent; required
+	NeedConfig bool   // it is an error if that file does not exist
+
+	Robot        string // the name of the account, without Harbor's prefix
+	PasswordFile string // for its secret
+	SecretsDir   string // for that secret, and that of the webhooks
+	Webhook      string // the address at which Harbor reaches the agent
+
+	DryRun bool // change nothing, and return what would change
+	Write  bool // set the missing lines in the configuration
+	Remove bool // delete the account, the webhooks and their secrets
+
+	// Env looks up the variables in the configuration.
+	Env func(name string) (string, bool)
+	// FindService returns what runs the agent that has its configuration in a directory, or nil if it is unknown.
+	FindService func(dir string) *service.Systemd
+}
+
+// Harbor is the part of *harbor.Client that a setup uses. It needs the login of an administrator.
+type Harbor interface {
+	Version(ctx context.Context) (string, error)
+
+	RobotPrefix(ctx context.Context) (string, error)
+	Robot(ctx context.Context, name string) (*harbor.Robot, error)
+	CreateRobot(ctx context.Context, name, description string, rights []harbor.Right) (login, secret string, err error)
+	UpdateRobot(ctx context.Context, r *harbor.Robot) error
+	RenewSecret(ctx context.Context, r *harbor.Robot) (string, error)
+	DeleteRobot(ctx context.Context, r *harbor.Robot) error
+
+	Projects(ctx context.Context) ([]harbor.Project, error)
+	WebhookSecret(ctx context.Context, projects []harbor.Project, address string) (string, error)
+	EnsureWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook, dryRun bool) (harbor.Change, error)
+	RemoveWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook, dryRun bool) (harbor.Change, error)
+}
+
+// Setup is one run.
+type Setup struct {
+	opts    Options
+	agent   agent            // what the agent uses now
+	want    target           // what it should use
+	systemd *service.Systemd // nil: something else runs the agent
+
+	harbor Harbor
+	prefix string // of the names of robot accounts
+	doc    view.HarborSetup
+}
+
+// target is what the agent's configuration should say after the setup.
+type target struct {
+	url, caFile            string
+	username, passwordFile string
+	// hook is the address of the webhooks, or "" if the agent needs none.
+	hook, hookSecretFile string
+	// listen is http.listen, or "" if it stays as it is.
+	listen string
+}
+
+// New reads the agent's configuration, and checks the options. It does not need Harbor yet.
+func New(o Options) (*Setup, error) {
+	url, err := harbor.CleanURL(o.URL)
+	if err != nil {
+		return nil, &advice.Problem{What: err.Error(), Usage: true}
+	}
+	s := &Setup{opts: o}
+	if s.agent, err = readAgent(o.ConfigFile, url, o.Env); err != nil {
+		return nil, err
+	}
+	if s.agent.configured() {
+		s.systemd = o.FindService(filepath.Dir(s.agent.file))
+	} else if o.NeedConfig || o.Write {
+		return nil, &advice.Problem{What: s.agent.file + " does not exist",
+			Hint: "Name the agent's configuration with --config. " +
+				"Without --config and --write, the command prints what to set elsewhere."}
+	}
+	if s.want, err = targetOf(o, url, s.agent); err != nil {
+		return nil, err
+	}
+	s.doc = view.HarborSetup{SchemaVersion: view.SchemaVersion, DryRun: o.DryRun, Deleted: o.Remove,
+		Config: s.agent.file, ConfigMissing: !s.agent.configured()}
+	if s.systemd != nil {
+		s.doc.Restart = "systemctl restart " + service.Name
+	}
+	if s.want.hook != "" {
+		s.doc.Webhook = &view.HarborWebhook{
+			URL: s.want.hook, SecretFile: s.want.hookSecretFile, Projects: []view.HarborProject{}}
+	}
+	return s, nil
+}
+
+// targetOf completes the options from the agent's configuration.
+func targetOf(o Options, url string, a agent) (t target, err error) {
+	have := a.config
+	dir, password, hookSecret := filepath.Dir(a.file), have.Registry.PasswordFile, have.Webhook.SecretFile
+	if o.SecretsDir != "" {
+		dir, password, hookSecret = o.SecretsDir, "", ""
+	}
+	t = target{
+		url: url, caFile: cmp.Or(o.CAFile, have.Registry.CAFile), hook: o.Webhook,
+		passwordFile:   cmp.Or(o.PasswordFile, password, filepath.Join(dir, "registry-password")),
+		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
+	}
+	if a.configured() && have.Headquarters() {
+		if t.hook = cmp.Or(t.hook, have.Webhook.URL); t.hook == "" {
+			t.hook = hookAddress(have, o.URL)
+			t.listen = hookListen(have, t.hook)
+		}
+		if t.hook == "" && !o.Remove {
+			return t, &advice.Problem{What: "Harbor can't reach this agent at " + have.Fabric.Advertise,
+				Hint: "Set --webhook to an address that it can reach.", Usage: true}
+		}
+	}
+	if t.hook != "" && !strings.HasSuffix(t.hook, harbor.HookPath) {
+		return t, &advice.Problem{What: "--webhook " + t.hook + " is not an address for Harbor's webhooks",
+			Hint: "Write http://HOST:PORT" + harbor.HookPath + ".", Usage: true}
+	}
+	return t, abspath.Resolve(&t.passwordFile, &t.caFile, &t.hookSecretFile)
+}
+
+// CAFile returns the authority that a client for this Harbor must trust, or "" for those of the system.
+func (s *Setup) CAFile() string { return s.want.caFile }
+
+// Run carries out the setup. Once the account is done, it returns a document even with an error: the user needs
+// the settings that it lists.
+func (s *Setup) Run(ctx context.Context, h Harbor) (doc *view.HarborSetup, err error) {
+	s.harbor = h
+	if s.prefix, err = h.RobotPrefix(ctx); err != nil {
+		return nil, err
+	}
+	if s.opts.Remove {
+		if err := s.remove(ctx); err != nil {
+			return nil, err
+		}
+		return &s.doc, nil
+	}
+	if err := s.setUpAccount(ctx); err != nil {
+		return nil, err
+	}
+	err = s.connectAgent(ctx)
+	s.doc.Settings = describe(s.want.missing(s.agent.config))
+	return &s.doc, err
+}
+
+// connectAgent does what follows the account: the webhooks, the agent's files and its configuration.
+func (s *Setup) connectAgent(ctx context.Context) (err error) {
+	var projects []harbor.Project
+	hook := s.webhook()
+	if hook.Address != "" {
+		if projects, err = s.harbor.Projects(ctx); err != nil {
+			return err
+		}
+		if hook.Secret, err = s.setUpHookSecret(ctx, projects); err != nil {
+			return err
+		}
+	}
+	if err := s.adoptFiles(ctx); err != nil {
+		return err
+	}
+	failed, err := s.setUpWebhooks(ctx, projects, hook)
+	if err != nil {
+		return err
+	}
+	if s.opts.Write && !s.opts.DryRun {
+		if err := s.writeConfig(s.want.missing(s.agent.config)); err != nil {
+			return err
+		}
+	}
+	if failed != nil {
+		return &advice.Problem{What: "project " + failed.Project + ": " + failed.Error,
+			Hint: "Run the command again: it continues where something is missing."}
+	}
+	return nil
+}
+
+// adoptFiles copies the files that the agent's service can't read.
+func (s *Setup) adoptFiles(ctx context.Context) error {
+	if s.systemd == nil || s.opts.DryRun {
+		return nil
+	}
+	files := service.Login(&s.want.passwordFile, &s.want.caFile)
+	if s.want.hook != "" {
+		files = append(files, service.File{Path: &s.want.hookSecretFile, Name: "webhook-secret"})
+	}
+	notes, err := s.systemd.Adopt(ctx, filepath.Dir(s.agent.file), files)
+	s.doc.Notes = append(s.doc.Notes, notes...)
+	s.doc.Account.PasswordFile = s.want.passwordFile
+	if s.want.hook != "" {
+		s.doc.Webhook.SecretFile = s.want.hookSecretFile
+	}
+	return err
+}
+
+func (s *Setup) note(format string, args ...any) {
+	s.doc.Notes = append(s.doc.Notes, fmt.Sprintf(format, args...))
+}

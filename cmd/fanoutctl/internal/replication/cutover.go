@@ -1,0 +1,256 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// poll is the time between two requests while an operation waits for Harbor or the sites.
+const poll = time.Second
+
+// Cutover replaces rules, and returns a document for each. Unless force is set, it changes nothing if fanout
+// would deliver more or less than a rule.
+//
+// First Harbor stops, then headquarters publishes what is newest, and then the sites begin. So no tag goes back.
+func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view.Cutover, error) {
+	s, err := m.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all, err := s.planCutover(req)
+	if err != nil {
+		return nil, err
+	}
+	if !force {
+		sup, err := m.readSupply(ctx, s, all.rules())
+		if err != nil {
+			return nil, err
+		}
+		if err := s.checkSame(all.rules(), sup); err != nil {
+			return nil, err
+		}
+	}
+	var docs []view.Cutover
+	disabled, err := m.disable(ctx, all)
+	if err == nil {
+		docs, err = m.takeOver(ctx, s, all)
+	}
+	if err != nil {
+		m.reportUnfinished(disabled, "Run the command again, or with --undo to go back.")
+	}
+	return docs, err
+}
+
+// takeOver lets the sites deliver in place of rules that are disabled.
+func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []view.Cutover, err error) {
+	var patterns []string
+	for _, c := range all {
+		if err := m.waitForRuns(ctx, c.rule); err != nil {
+			return nil, err
+		}
+		patterns = append(patterns, c.patterns...)
+	}
+	if err := m.publish(ctx, patterns); err != nil {
+		return nil, err
+	}
+	for _, c := range all {
+		if err := m.Fabric.TakeOver(ctx, c.name, c.affected, c.patterns); err != nil {
+			return nil, err
+		}
+	}
+	if err := m.endTakeovers(ctx, all); err != nil {
+		return nil, err
+	}
+	for _, c := range all {
+		doc := c.document()
+		doc.Masters, doc.Ended = s.masters(c.rule), s.leftOver(c.rule)
+		doc.Waiting, err = m.waitForSites(ctx, c.affected, func(site view.Member) bool {
+			return !inShadowMode(site) || slices.Contains(takenOver(site), c.name)
+		})
+		if err != nil {
+			return nil, err
+		}
+		docs = append(docs, doc)
+	}
+	return docs, nil
+}
+
+// Undo gives rules back to Harbor, and returns a document for each. First the sites stop, then Harbor begins.
+func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, err error) {
+	s, err := m.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all, err := s.planUndo(req)
+	if err != nil {
+		return nil, err
+	}
+	replaced := filter(all, func(c *change) bool { return len(c.ends) > 0 })
+	waiting, err := m.giveBack(ctx, s, replaced)
+	if err != nil {
+		if !errors.As(err, new(*advice.Problem)) { // a problem says itself what is disabled
+			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
+		}
+		return nil, err
+	}
+	for _, c := range all {
+		doc := c.document()
+		if doc.Undone = true; c.deleted {
+			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], s.fabric.live(c.affected)
+		} else {
+			doc.Ended, doc.Disabled, doc.Unchanged = s.leftOver(c.rule), c.wasDisabled, len(c.ends) == 0
+		}
+		docs = append(docs, doc)
+	}
+	return docs, nil
+}
+
+// giveBack ends the takeovers, and then enables the rules. It returns the sites that can't be reached. These are
+// an error if there is a rule to enable.
+func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting map[*change][]string, err error) {
+	inHarbor := all.inHarbor()
+	if _, err := m.disable(ctx, inHarbor); err != nil { // somebody may have enabled a rule, or removed its note
+		return nil, err
+	}
+	if err := m.endTakeovers(ctx, all); err != nil {
+		return nil, err
+	}
+	waiting = map[*change][]string{}
+	for _, c := range all {
+		waiting[c], err = m.waitForSites(ctx, c.affected, func(site view.Member) bool {
+			return !slices.ContainsFunc(takenOver(site), func(name string) bool { return slices.Contains(c.ends, name) })
+		})
+		if err != nil {
+			return nil, err
+		}
+		if len(waiting[c]) > 0 && len(inHarbor) > 0 {
+			return nil, &advice.Problem{
+				What: strings.Join(waiting[c], ", ") + " can't be reached, and may not know yet that Harbor has these " +
+					"repositories again; disabled until then: " + inHarbor.names(),
+				Hint: "Run the command again when the sites are back."}
+		}
+	}
+	if err := s.checkForeign(inHarbor); err != nil {
+		return nil, err
+	}
+	for _, c := range inHarbor {
+		if err := m.Harbor.Restore(ctx, c.policy.ID); err != nil {
+			return nil, err
+		}
+	}
+	return waiting, nil
+}
+
+func (c *change) document() view.Cutover {
+	return view.Cutover{SchemaVersion: view.SchemaVersion, Rule: c.policy.Name, Repositories: c.patterns,
+		Sites: c.affected, Trigger: c.policy.Trigger.Type, Schedule: c.policy.Trigger.Settings.Cron}
+}
+
+// disable disables the rules, and returns those that may be disabled now. In the same request, Harbor stores the
+// name of the takeover and whether a person had disabled the rule. So both are known after an interruption.
+func (m Migration) disable(ctx context.Context, all changes) (disabled changes, err error) {
+	for i, c := range all {
+		replace := m.Harbor.Replace
+		if c.wasDisabled {
+			replace = m.Harbor.ReplaceDisabled
+		}
+		if err := replace(ctx, c.policy.ID, c.name); err != nil {
+			if ctx.Err() != nil { // an interrupted request may have arrived
+				i++
+			}
+			return all[:i], err
+		}
+	}
+	return all, nil
+}
+
+// reportUnfinished tells the user which rules an error has left disabled.
+func (m Migration) reportUnfinished(disabled changes, next string) {
+	if len(disabled) > 0 {
+		m.Notify("The change is not finished. Disabled in Harbor: " + disabled.names() + ". " + next)
+	}
+}
+
+func (m Migration) endTakeovers(ctx context.Context, all changes) error {
+	for _, c := range all {
+		for _, name := range c.ends {
+			if err := m.Fabric.GiveBack(ctx, name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// publish makes headquarters publish what its registries show of some repositories.
+func (m Migration) publish(ctx context.Context, patterns []string) error {
+	refs, err := m.Fabric.Images(ctx)
+	if err != nil {
+		return err
+	}
+	refs = filter(refs, func(ref catalog.Ref) bool { return catalog.MatchPatterns(patterns, nil, ref.Repository) })
+	_, err = collect(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
+		return struct{}{}, m.Fabric.Publish(ctx, ref)
+	})
+	return err
+}
+
+// waitForRuns waits until no run of a rule can change the destination any more.
+func (m Migration) waitForRuns(ctx context.Context, x rule) error {
+	for first := true; ; first = false {
+		if writes, err := m.mayWrite(ctx, x); err != nil || !writes {
+			return err
+		}
+		if first {
+			m.Notify("The rule is disabled. Waiting for its last run; Harbor repeats a failed one for up to two minutes.")
+		}
+		if err := wait.For(ctx, poll); err != nil {
+			return err
+		}
+	}
+}
+
+func (m Migration) mayWrite(ctx context.Context, x rule) (bool, error) {
+	for e, err := range m.Harbor.Executions(ctx, x.policy.ID) {
+		if err != nil || time.Since(e.Started) > 24*time.Hour && e.Status != "InProgress" { // the others are older
+			return false, err
+		}
+		if e.MayWrite(time.Now()) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// waitForSites waits until each of some sites is ready or can't be reached. It returns the latter.
+func (m Migration) waitForSites(ctx context.Context, sites []string, ready func(view.Member) bool) ([]string, error) {
+	for {
+		tree, err := m.Fabric.Tree(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var away []string
+		done := true
+		for _, site := range fabricOf(tree).at(sites) {
+			if unreachable(site) {
+				away = append(away, site.Site)
+			} else if !ready(site) {
+				done = false
+			}
+		}
+		if done {
+			return away, nil
+		}
+		if err := wait.For(ctx, poll); err != nil {
+			return nil, err
+		}
+	}
+}

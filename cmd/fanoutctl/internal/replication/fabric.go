@@ -1,0 +1,108 @@
+package replication
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// fabric is the tree of sites at one moment.
+type fabric struct {
+	asOf    *time.Time
+	groups  []view.Group
+	members []view.Member            // of all groups
+	below   map[string]bool          // the sites below headquarters
+	names   map[string][]rename.Rule // registry.names by site
+}
+
+func fabricOf(r *adminv1.TreeResponse) fabric {
+	tree := view.TreeOf(r)
+	f := fabric{asOf: tree.AsOf, groups: tree.Groups, below: map[string]bool{}, names: map[string][]rename.Rule{}}
+	for _, g := range f.groups {
+		f.members = append(f.members, g.Members...)
+		for _, m := range g.Members {
+			f.below[m.Site] = f.below[m.Site] || isBelow(g)
+		}
+	}
+	for _, g := range r.GetGroups() {
+		for _, m := range g.GetMembers() {
+			for _, n := range m.GetRegistryNames() {
+				f.names[m.GetSite()] = append(f.names[m.GetSite()], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
+			}
+		}
+	}
+	return f
+}
+
+// isBelow reports whether a group is below headquarters.
+func isBelow(g view.Group) bool { return strings.Contains(g.Group, "/") }
+
+func inShadowMode(m view.Member) bool { return m.Mode != "" }
+
+func unreachable(m view.Member) bool { return m.State == "unreachable" }
+
+// takenOver returns the names of the takeovers that a site reports.
+func takenOver(m view.Member) []string {
+	if m.TakenOver == "" {
+		return nil
+	}
+	return strings.Split(m.TakenOver, ", ")
+}
+
+// at returns the members with some names, in the order of the tree.
+func (f fabric) at(sites []string) []view.Member {
+	return filter(f.members, func(m view.Member) bool { return slices.Contains(sites, m.Site) })
+}
+
+// watching returns the sites that have a registry and are in shadow mode.
+func (f fabric) watching() []view.Member {
+	return filter(f.members, func(m view.Member) bool { return inShadowMode(m) && m.RegistryType != "none" })
+}
+
+// live returns those of some sites that have a registry and are not in shadow mode.
+func (f fabric) live(sites []string) (live []string) {
+	for _, m := range f.at(sites) {
+		if !inShadowMode(m) && m.Registry != "" {
+			live = append(live, m.Site)
+		}
+	}
+	return live
+}
+
+// sitesAt returns the sites beside a registry of Harbor. It returns none if several registries may be meant.
+func (f fabric) sitesAt(r harbor.Registry) (sites []string) {
+	found := filter(f.members, func(m view.Member) bool { return r.MayBeAt(m.Registry) })
+	for _, m := range found {
+		if cleanURL(m.Registry) != cleanURL(found[0].Registry) {
+			return nil
+		}
+		sites = append(sites, m.Site)
+	}
+	return sites
+}
+
+// cleanURL returns an address in a form that can be compared. It returns other text as it is.
+func cleanURL(address string) string {
+	if clean, err := harbor.CleanURL(address); err == nil {
+		return clean
+	}
+	return address
+}
+
+// filter returns a new list with the elements for which keep is true.
+func filter[S ~[]E, E any](list S, keep func(E) bool) (kept S) {
+	for _, e := range list {
+		if keep(e) {
+			kept = append(kept, e)
+		}
+	}
+	return kept
+}
+
+// distinct returns the elements of a list in order, each once.
+func distinct(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }

@@ -1,0 +1,318 @@
+package replication
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Request names the rules that are replaced or given back together.
+type Request struct {
+	Rules []string
+	// Sites are those to which the rules send. Without any, they follow from the rules' destination.
+	Sites []string
+}
+
+// change is what a cutover or an undo does about one rule.
+type change struct {
+	rule
+	// deleted means that Harbor does not have the rule. Only its names, sites and patterns are known.
+	deleted bool
+	// affected are the sites that begin or stop to deliver.
+	affected []string
+	// ends are the takeovers that end.
+	ends []string
+	// wasDisabled means that a person, not fanout, has disabled the rule. An undo leaves it disabled.
+	wasDisabled bool
+}
+
+// changes are carried out together.
+type changes []*change
+
+func (all changes) rules() (list []rule) {
+	for _, c := range all {
+		list = append(list, c.rule)
+	}
+	return list
+}
+
+// names lists the rules as Harbor names them.
+func (all changes) names() string { return strings.Join(namesOf(all.rules()), ", ") }
+
+// inHarbor returns the changes whose rules Harbor has.
+func (all changes) inHarbor() changes { return filter(all, func(c *change) bool { return !c.deleted }) }
+
+// end reports whether one of the changes ends a takeover.
+func (all changes) end(t takeover) bool {
+	return slices.ContainsFunc(all, func(c *change) bool { return slices.Contains(c.ends, t.name) })
+}
+
+// find returns a change for each rule of a request. For an undo, Harbor need not have the rule.
+func (s *state) find(req Request, undo bool) (all changes, err error) {
+	for _, name := range distinct(req.Rules) {
+		var c *change
+		if i := slices.IndexFunc(s.rules, func(x rule) bool { return x.policy.Name == name }); i >= 0 {
+			c, err = s.changeAt(s.rules[i], req.Sites)
+		} else {
+			c, err = s.findDeleted(name, undo)
+		}
+		if err != nil {
+			return nil, err
+		}
+		c.affected = c.sites
+		if all = append(all, c); len(req.Sites) > 0 && c.destination != all[0].destination {
+			return nil, &advice.Problem{What: "--site is for rules that send images to one registry",
+				Hint: "Replace the others with another command.", Usage: true}
+		}
+	}
+	return all, nil
+}
+
+// changeAt returns the change of a rule at the sites that a person has named, or else at its own.
+func (s *state) changeAt(x rule, sites []string) (*change, error) {
+	for _, site := range sites {
+		if len(s.fabric.at([]string{site})) == 0 {
+			return nil, &advice.Problem{What: "there is no site " + site,
+				Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites."}
+		}
+	}
+	if len(sites) > 0 {
+		x.sites = sites
+	}
+	return &change{rule: x}, nil
+}
+
+// findDeleted returns the change that ends a takeover whose rule Harbor does not have.
+func (s *state) findDeleted(name string, undo bool) (*change, error) {
+	hint := "It has no rules."
+	if len(s.rules) > 0 {
+		hint = "It has: " + strings.Join(namesOf(s.rules), ", ")
+	}
+	var others []string
+	for _, t := range s.orphans() {
+		switch title := s.title(t); {
+		case s.isForeign(t):
+		case name != title && name != t.name:
+			others = append(others, title)
+		case undo:
+			x := rule{policy: &harbor.Policy{Name: name}, name: t.name, sites: t.sites, patterns: t.repositories}
+			return &change{rule: x, deleted: true}, nil
+		case s.matters(t):
+			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
+		}
+	}
+	if undo && len(others) > 0 {
+		hint += "\nfanout also delivers in place of rules that it does not have: " + some(others)
+	}
+	return nil, &advice.Problem{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint}
+}
+
+// planCutover returns the changes that replace some rules, or why they can't be replaced.
+func (s *state) planCutover(req Request) (changes, error) {
+	all, err := s.find(req, false)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range all {
+		if len(c.sites) == 0 {
+			return nil, &advice.Problem{
+				What: fmt.Sprintf("%s sends images to %s, and no site has this registry", c.policy.Name, c.destination),
+				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries."}
+		}
+		if others := s.others(all, c.rule, rule.enabled); len(others) > 0 {
+			return nil, &advice.Problem{
+				What: fmt.Sprintf("%s also sends repositories of %s to %s",
+					strings.Join(namesOf(others), ", "), c.policy.Name, c.destination),
+				Hint: "Harbor would still put older images there. Replace them together: " +
+					s.command(s.closure(all, others, rule.enabled))}
+		}
+		for _, t := range s.succeeded(c.rule) {
+			c.ends = append(c.ends, t.name)
+		}
+		c.wasDisabled = s.disabledByPerson(c)
+	}
+	return all, nil
+}
+
+// checkSame returns an error if fanout would deliver more or less than the rules.
+func (s *state) checkSame(list []rule, sup supply) error {
+	var refusals []string
+	for _, x := range list {
+		if notes := s.review(x, sup).notes; len(notes) > 0 {
+			refusals = append(refusals,
+				"fanout would not do the same as "+x.policy.Name+":\n  - "+strings.Join(notes, "\n  - "))
+		}
+	}
+	if len(refusals) == 0 {
+		return nil
+	}
+	return &advice.Problem{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
+}
+
+// planUndo returns the changes that give some rules back, or why they can't be given back. A change without
+// takeovers to end has nothing to do.
+func (s *state) planUndo(req Request) (changes, error) {
+	all, err := s.find(req, true)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range all {
+		c.ends, c.affected = s.takeoversFor(c)
+		c.wasDisabled = s.disabledByPerson(c)
+	}
+	for _, c := range all {
+		if err := s.checkTogether(all, c); err != nil {
+			return nil, err
+		}
+	}
+	for _, c := range all {
+		if len(c.ends) == 0 && c.enabled() { // the takeovers of the other rules may deliver its images
+			for _, t := range s.delivering(c.rule) {
+				if !s.isForeign(t) {
+					c.ends = append(c.ends, t.name)
+				}
+			}
+		}
+	}
+	for _, m := range s.fabric.members {
+		stops := func(c *change) bool { return len(c.ends) > 0 && slices.Contains(c.affected, m.Site) }
+		if !inShadowMode(m) && slices.ContainsFunc(all.inHarbor(), stops) {
+			return nil, &advice.Problem{What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
+				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`}
+		}
+	}
+	return all, nil
+}
+
+// takeoversFor returns the names under which fanout has replaced a rule, or was about to, and at which sites.
+func (s *state) takeoversFor(c *change) (names, sites []string) {
+	if c.noted() {
+		names = []string{c.name}
+	}
+	found := filter(s.takeovers, func(t takeover) bool { return t.name == c.name })
+	if !c.deleted {
+		found = append(found, s.succeeded(c.rule)...)
+	}
+	for _, t := range found {
+		names, sites = append(names, t.name), append(sites, t.sites...)
+	}
+	for _, m := range s.fabric.members {
+		if reported := c.reportedBy(m); len(reported) > 0 {
+			names, sites = append(names, reported...), append(sites, m.Site)
+		}
+	}
+	return distinct(names), distinct(append(sites, c.sites...))
+}
+
+// reportedBy returns the takeovers for the rule that a site reports. A name without a host may be that of
+// another Harbor's rule, so it only counts at the rule's own sites.
+func (c *change) reportedBy(m view.Member) []string {
+	return filter(takenOver(m), func(name string) bool {
+		return name == c.name || name == c.policy.Name && slices.Contains(c.affected, m.Site)
+	})
+}
+
+// disabledByPerson reports whether somebody had disabled a rule before fanout replaced it, and nobody has
+// enabled it since.
+func (s *state) disabledByPerson(c *change) bool {
+	switch {
+	case c.enabled():
+		return false
+	case c.noted():
+		return c.policy.DisabledBefore()
+	}
+	// Without a note, fanout has disabled the rule if sites deliver in its place, and it was not created again.
+	older := func(t takeover) bool { return t.of(c.rule) && !t.at.IsZero() && c.policy.Created.After(t.at) }
+	delivers := func(m view.Member) bool { return len(c.reportedBy(m)) > 0 }
+	return slices.ContainsFunc(s.takeovers, older) || !slices.ContainsFunc(s.fabric.members, delivers)
+}
+
+// checkTogether returns an error if fanout would still deliver images of a rule after the undo, in place of
+// other rules of this Harbor.
+func (s *state) checkTogether(all changes, c *change) error {
+	if c.deleted || len(c.ends) == 0 && !c.enabled() {
+		return nil
+	}
+	others := s.others(all, c.rule, s.replaced)
+	names := namesOf(others)
+	var more []string
+	for _, t := range s.delivering(c.rule) {
+		if name := s.title(t); !all.end(t) && !s.isForeign(t) && !slices.Contains(names, name) {
+			more = append(more, name)
+		}
+	}
+	if names = append(names, more...); len(names) == 0 {
+		return nil
+	}
+	return &advice.Problem{
+		What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
+			strings.Join(names, ", "), c.policy.Name),
+		Hint: "Harbor and fanout would both deliver them. Undo them together: " +
+			s.command(s.closure(all, others, s.replaced), more...) + " --undo"}
+}
+
+// checkForeign returns an error if fanout still delivers images of the rules in place of other Harbors' rules.
+// Only those Harbors can enable them.
+func (s *state) checkForeign(all changes) error {
+	var names, commands []string
+	for _, c := range all {
+		for _, t := range s.delivering(c.rule) {
+			// A takeover also looks foreign if it was made by another address of this Harbor.
+			if s.isForeign(t) && !all.end(t) && !slices.Contains(names, t.name) {
+				names, commands = append(names, t.name), append(commands, s.undoCommand(t))
+			}
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return &advice.Problem{
+		What: "fanout still delivers these images in place of rules of other Harbors: " + strings.Join(names, ", ") +
+			"; disabled until that ends: " + all.names(),
+		Hint: "Give them back, too, and then run this command again:\n  " +
+			strings.Join(append(commands, s.command(all.rules())+" --undo"), "\n  ")}
+}
+
+// others returns the rules beside those of the changes that match and overlap with a rule.
+func (s *state) others(all changes, x rule, match func(rule) bool) []rule {
+	named := all.rules()
+	return s.overlapping(x, func(other rule) bool { return !slices.ContainsFunc(named, other.is) && match(other) })
+}
+
+// closure returns the rules of the changes, some others, and all that match and overlap with one of the others.
+func (s *state) closure(all changes, others []rule, match func(rule) bool) []rule {
+	list := append(all.rules(), others...)
+	for i := len(all); i < len(list); i++ { // the list grows
+		list = append(list, s.overlapping(list[i], func(x rule) bool {
+			return !slices.ContainsFunc(list, x.is) && match(x)
+		})...)
+	}
+	return list
+}
+
+// command returns the command that replaces some rules of this Harbor, and takeovers with further names.
+func (s *state) command(list []rule, more ...string) string {
+	return cutoverCommand(strings.Join(append(namesOf(list), more...), " "), s.url)
+}
+
+// undoCommand returns the command that ends the takeover of another Harbor's rule.
+func (s *state) undoCommand(t takeover) string {
+	at := strings.LastIndexByte(t.name, '@')
+	name, host := t.name[:at], t.name[at+1:]
+	url := "https://" + host
+	for _, m := range s.fabric.members {
+		if address := cleanURL(m.Registry); strings.HasSuffix(address, "://"+host) {
+			url = address
+		}
+	}
+	return cutoverCommand(shell.Quote(name), url) + " --undo"
+}
+
+func cutoverCommand(names, url string) string {
+	return "fanoutctl harbor cutover " + names + " --url " + url
+}
