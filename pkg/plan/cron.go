@@ -9,6 +9,9 @@ import (
 
 // cron is a set of start times: minute, hour, day of month, month and day of week. Each bit stands for a
 // value.
+//
+// github.com/robfig/cron would change what plans mean: it refuses 7 for Sunday, omits a start that the clocks
+// skip, repeats one that they show twice, and reads "*/2" as a restricted day.
 type cron struct {
 	minute, hour, dom, month, dow uint64
 	// either means that one of the two days must match, not both. As in cron, that applies if both fields are
