@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/sdnotify"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tracing"
@@ -130,7 +129,7 @@ func runAgent(ctx context.Context, stderr io.Writer, file, level string) error {
 		return err
 	}
 	defer tracer.Close()
-	service := systemd{sdnotify.Find(os.LookupEnv), logger, "site " + cfg.Site + " of group " + cfg.Group}
+	service := findSystemd(logger, "site "+cfg.Site+" of group "+cfg.Group)
 	a, err := agent.New(cfg, agent.Options{Version: version, Logger: logger, Tracer: tracer, Configuration: configFile(file)})
 	if err != nil {
 		return service.explain(err)

@@ -10,13 +10,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/fanout-io/fanout/internal/sdnotify"
 )
 
 // manager is the end of the socket that systemd has.
@@ -101,11 +100,10 @@ func TestSystemd(t *testing.T) { // sets the environment
 }
 
 // TestSystemd_HangingAgent: systemd hears nothing more from an agent that does not answer, so that it restarts it.
-func TestSystemd_HangingAgent(t *testing.T) {
-	t.Parallel()
+func TestSystemd_HangingAgent(t *testing.T) { // sets the environment
 	m := newManager(t)
-	env := map[string]string{"NOTIFY_SOCKET": m.socket.LocalAddr().String(), "WATCHDOG_USEC": "4000"}
-	s := systemd{sdnotify.Find(func(k string) (string, bool) { v, ok := env[k]; return v, ok }), slog.New(slog.DiscardHandler), ""}
+	t.Setenv("NOTIFY_SOCKET", m.socket.LocalAddr().String())
+	s := systemd{logger: slog.New(slog.DiscardHandler), watchdog: 4 * time.Millisecond}
 	serving, asked := make(chan struct{}), 0
 	ctx, stop := context.WithCancel(t.Context())
 	close(serving)
@@ -127,7 +125,7 @@ func TestSystemd_HangingAgent(t *testing.T) {
 // TestSystemd_Explain: under systemd, the error of a start on a file system that the unit protects says how to open it.
 func TestSystemd_Explain(t *testing.T) {
 	t.Parallel()
-	s := systemd{sdnotify.Find(func(string) (string, bool) { return "/run/notify", true }), nil, ""}
+	s := systemd{running: true}
 	err := fmt.Errorf("making dataDir: %w", &fs.PathError{Op: "mkdir", Path: "/data/fanout", Err: syscall.EROFS})
 	if got := s.explain(err); !errors.Is(got, syscall.EROFS) || !strings.Contains(got.Error(), `"ReadWritePaths=/data"`) {
 		t.Errorf("got %v", got)
@@ -138,5 +136,59 @@ func TestSystemd_Explain(t *testing.T) {
 	}
 	if got := (systemd{}).explain(err); got != err {
 		t.Errorf("without systemd: %v", got)
+	}
+}
+
+// TestSystemd_Messages: the messages are those of sd_notify(3), also on an abstract socket.
+func TestSystemd_Messages(t *testing.T) { // sets the environment
+	for _, socket := range []string{filepath.Join(t.TempDir(), "notify"), "@fanout-test-" + strconv.Itoa(os.Getpid())} {
+		l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		t.Setenv("NOTIFY_SOCKET", socket)
+		s := systemd{logger: slog.New(slog.DiscardHandler), status: "two\nlines", watchdog: time.Hour}
+		serving := make(chan struct{})
+		close(serving)
+		ctx, stop := context.WithCancel(t.Context())
+		s.follow(ctx, serving, func(context.Context) error { stop(); return nil })
+		s.reload(func() error { return nil })
+		s.stopping()
+		const ready = `READY=1\nSTATUS=two lines`
+		for _, want := range []string{ready, `WATCHDOG=1`, `RELOADING=1\nMONOTONIC_USEC=[1-9][0-9]+`, ready, `STOPPING=1`} {
+			buf := make([]byte, 1000)
+			n, err := l.Read(buf)
+			if err != nil || !regexp.MustCompile("^"+want+"$").Match(buf[:n]) {
+				t.Errorf("%s: got %q, %v; want %s", socket, buf[:n], err, want)
+			}
+		}
+	}
+}
+
+func TestFindSystemd(t *testing.T) { // sets the environment
+	for _, tt := range []struct {
+		socket, usec, pid string
+		want              systemd
+	}{
+		{"", "", "", systemd{}},
+		{"", "2000000", "", systemd{}},
+		{"/x", "", "", systemd{running: true}},
+		{"/x", "2000000", "", systemd{running: true, watchdog: 2 * time.Second}},
+		{"/x", "2000000", strconv.Itoa(os.Getpid()), systemd{running: true, watchdog: 2 * time.Second}},
+		{"/x", "2000000", strconv.Itoa(os.Getpid() + 1), systemd{running: true}},
+		{"/x", "soon", "", systemd{running: true}},
+	} {
+		t.Setenv("NOTIFY_SOCKET", tt.socket)
+		t.Setenv("WATCHDOG_USEC", tt.usec)
+		t.Setenv("WATCHDOG_PID", tt.pid)
+		if got := findSystemd(nil, ""); got != tt.want {
+			t.Errorf("%+v: got %+v", tt, got)
+		}
+	}
+	t.Setenv("NOTIFY_SOCKET", "")
+	var log strings.Builder
+	if findSystemd(slog.New(slog.NewTextHandler(&log, nil)), "").ready("up"); log.Len() > 0 {
+		t.Errorf("without systemd: %s", log.String())
 	}
 }
