@@ -32,7 +32,9 @@ func (dr *Deliverer) GoBack(ctx context.Context, ref catalog.Ref, raw *catalogv1
 			return true, together(ref, catalog.RefOf(rec), err)
 		}
 	}
-	dr.moves.mu.Lock()
+	if err := dr.moves.mu.Lock(ctx); err != nil {
+		return true, err
+	}
 	defer dr.moves.mu.Unlock()
 	var set []*move
 	for _, rec := range records {

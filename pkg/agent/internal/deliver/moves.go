@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -26,7 +27,7 @@ import (
 // put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other
 // refs move without them.
 type moveSets struct {
-	mu     sync.Mutex
+	mu     wait.Lock
 	failed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
 }
 
@@ -122,7 +123,9 @@ func (dr *Deliverer) MoveTogether(
 			return dr.KeepFrozen(ctx, ref, raw, dr.Project(raw), ours, f, until)
 		}
 	}
-	dr.moves.mu.Lock()
+	if err := dr.moves.mu.Lock(ctx); err != nil {
+		return err
+	}
 	defer dr.moves.mu.Unlock()
 	set, err := dr.planMoves(ctx, append([]*catalogv1.Record{raw}, with...))
 	if err != nil {
