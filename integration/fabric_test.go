@@ -20,6 +20,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/ramdisk"
 )
 
 var binaries string
@@ -61,9 +63,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)
 		os.Exit(1)
 	}
-	remove := inMemory()
-	code := m.Run()
-	remove()
+	code := ramdisk.Tests{M: m}.Run()
 	_ = os.RemoveAll(dir)
 	os.Exit(code)
 }
