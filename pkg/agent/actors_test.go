@@ -24,7 +24,6 @@ import (
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -61,8 +60,9 @@ func drained[T any](s grpc.ServerStreamingClient[T], err error) error {
 
 // TestActors: whoever changes something is named by the event about it, and by the log of calls: at whatever agent the
 // command is given, and wherever it is carried out. Each method that changes something must be in the list.
-func TestActors(t *testing.T) {
-	t.Parallel()
+func TestActors(t *testing.T) { inWorld(t, testActors) }
+
+func testActors(t *testing.T) {
 	f := newActors(t)
 	acts := f.acts()
 	for method, m := range access.Methods {
@@ -137,8 +137,9 @@ func TestActors(t *testing.T) {
 
 // TestActors_Agents: where roles apply, headquarters still gets the signed receipts of all members of a group. Without
 // them, no rollout would end there.
-func TestActors_Agents(t *testing.T) {
-	t.Parallel()
+func TestActors_Agents(t *testing.T) { inWorld(t, testActorsAgents) }
+
+func testActorsAgents(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	sites := []*joined{f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b")}
 	waitFor(t, "roles apply at headquarters", func() error {
@@ -180,11 +181,7 @@ func named(sites []*joined, reason, who string) error {
 
 func newActors(t *testing.T) *actors {
 	t.Helper()
-	calm := func(o *Options) { // headquarters has members that may be late
-		o.Timeouts.Heartbeat = 1500 * time.Millisecond
-		o.Timeouts.Election, o.Timeouts.Lease = o.Timeouts.Heartbeat, o.Timeouts.Heartbeat
-	}
-	f := &actors{issuing: newIssuingWith(t, time.Hour, calm)}
+	f := &actors{issuing: newIssuing(t, time.Hour)}
 	with := func(group, site string) *joined {
 		e := f.token(group, site, time.Hour)
 		e.Site.Registry = config.Registry{Type: "oci", URL: embeddedRegistry(t)}
@@ -192,7 +189,7 @@ func newActors(t *testing.T) *actors {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &joined{t: t, file: file, options: calm}
+		s := &joined{t: t, file: file}
 		s.start()
 		waitFor(t, site+" has a root", func() error {
 			if s.Node.Roster().Root == "" {
@@ -227,7 +224,7 @@ func (f *actors) push(s *joined) {
 	}
 	img, err := random.Image(1024, 1)
 	if err == nil {
-		err = remote.Write(ref, img)
+		err = remote.Write(ref, img, via(f.t))
 	}
 	if err != nil {
 		f.t.Fatal(err)
@@ -284,7 +281,7 @@ func (f *actors) actsOnGroups() []act {
 	var former *joined
 	return []act{
 		{method: "AddMember", event: "MemberAdded", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
-			_, err := c.AddMember(ctx, &adminv1.AddMemberRequest{Site: "hq-z", RaftAddress: agenttest.FreeAddr(), Again: true})
+			_, err := c.AddMember(ctx, &adminv1.AddMemberRequest{Site: "hq-z", RaftAddress: freeAddr(f.t), Again: true})
 			return err
 		}},
 		{method: "RemoveMember", event: "MemberRemoved", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
@@ -373,8 +370,9 @@ func (f *actors) actsOnAccess() []act {
 			if err != nil {
 				return err
 			}
-			e := &enroll.Enrollment{Token: mine, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(), Site: enroll.Site{
-				Dir: filepath.Join(f.t.TempDir(), "etc"), Group: "hq/gd", Name: "gd-b", Host: nextHost()}}
+			e := &enroll.Enrollment{Token: mine, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),
+				Dial: dialer(f.t), Site: enroll.Site{Dir: filepath.Join(f.t.TempDir(), "etc"),
+					Group: "hq/gd", Name: "gd-b", Host: newHost(f.t)}}
 			if _, err := e.Enroll(ctx); err != nil {
 				return err
 			}

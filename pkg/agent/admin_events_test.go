@@ -16,8 +16,9 @@ import (
 
 // TestEvents_Follow: a user may follow a ref before it is pushed. The first event reports that it is
 // unknown.
-func TestEvents_Follow(t *testing.T) {
-	t.Parallel()
+func TestEvents_Follow(t *testing.T) { inWorld(t, testEventsFollow) }
+
+func testEventsFollow(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
 	for _, req := range []*adminv1.EventsRequest{{Of: "team/app:1"}, {Of: "team/app", Follow: true}, {Of: "nowhere", Follow: true}, {Of: "Team:1", Follow: true}} {

@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -18,14 +17,13 @@ import (
 
 // TestPromote_Checks: a plan may only have checks of the addresses in rollouts.checks. A dry run reports
 // others, too.
-func TestPromote_Checks(t *testing.T) {
-	t.Parallel()
-	allowed := httptest.NewServer(http.NotFoundHandler())
-	defer allowed.Close()
-	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("it was asked") }))
-	defer other.Close()
+func TestPromote_Checks(t *testing.T) { inWorld(t, testPromoteChecks) }
+
+func testPromoteChecks(t *testing.T) {
+	allowed := serveHTTP(t, http.NotFoundHandler())
+	other := serveHTTP(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("it was asked") }))
 	g := newGate(t, embeddedRegistry(t))
-	g.config = fmt.Sprintf("{type: oci, url: %q}\nrollouts: {checks: [%q]}", g.url, allowed.URL)
+	g.config = fmt.Sprintf("{type: oci, url: %q}\nrollouts: {checks: [%q]}", g.url, allowed)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	hq.shows("app/web:1", hq.push("app/web:1"))
 	hq.state("app/web:1", "")
@@ -37,16 +35,16 @@ func TestPromote_Checks(t *testing.T) {
 		})
 	}
 	for _, dry := range []bool{true, false} {
-		_, err := start(other.URL+"/admin", dry)
-		if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), other.URL+"/admin; ") ||
-			!strings.Contains(err.Error(), "add "+other.URL+" to rollouts.checks") {
+		_, err := start(other+"/admin", dry)
+		if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), other+"/admin; ") ||
+			!strings.Contains(err.Error(), "add "+other+" to rollouts.checks") {
 			t.Errorf("dry run %v: %v", dry, err)
 		}
 	}
 	if n := len(hq.Node.Catalog().Rollouts()); n > 0 {
 		t.Errorf("%d rollouts have started", n)
 	}
-	if r, err := start(allowed.URL+"/ok", false); err != nil || r.GetRollout().GetPhase() == catalog.RolloutFailed {
+	if r, err := start(allowed+"/ok", false); err != nil || r.GetRollout().GetPhase() == catalog.RolloutFailed {
 		t.Errorf("an allowed address: %v, %v", r, err)
 	}
 }

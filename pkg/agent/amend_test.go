@@ -4,9 +4,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"sync/atomic"
 	"testing"
 
@@ -15,23 +12,19 @@ import (
 
 // TestAmended_TagBeingDeleted: while a registry deletes a tag, it may list it although it shows nothing. The agent does
 // not take that for a lost manifest, which would undo the deletion.
-func TestAmended_TagBeingDeleted(t *testing.T) {
-	t.Parallel()
-	target, err := url.Parse(embeddedRegistry(t))
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestAmended_TagBeingDeleted(t *testing.T) { inWorld(t, testAmendedTagBeingDeleted) }
+
+func testAmendedTagBeingDeleted(t *testing.T) {
 	var deleting atomic.Bool
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host }}
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := proxyTo(t, embeddedRegistry(t))
+	url := serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if deleting.Load() && r.URL.Path == "/v2/app/web/tags/list" {
 			_, _ = io.WriteString(w, `{"name":"app/web","tags":["1"]}`)
 			return
 		}
 		proxy.ServeHTTP(w, r)
 	}))
-	t.Cleanup(s.Close)
-	hq := runTree(t, map[string]*gate{"hq": {url: s.URL}}, "hq")["hq"]
+	hq := runTree(t, map[string]*gate{"hq": {url: url}}, "hq")["hq"]
 	const ref = "app/web:1"
 	hq.push(ref)
 	waitFor(t, "it is published", func() error {

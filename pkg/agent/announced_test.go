@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"sync"
 	"testing"
@@ -39,13 +36,9 @@ type lag struct {
 }
 
 func newLagging(t testing.TB, direct string) *lagging {
-	target, err := url.Parse(direct)
-	if err != nil {
-		t.Fatal(err)
-	}
 	l := &lagging{old: map[string]*lag{}}
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host }}
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := proxyTo(t, direct)
+	l.url = serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if old := l.read(r); old.reads > 0 {
 			if old.digest == "" {
 				http.Error(w, `{"errors":[{"code":"UNKNOWN","message":"not now"}]}`, old.status)
@@ -55,8 +48,6 @@ func newLagging(t testing.TB, direct string) *lagging {
 		}
 		proxy.ServeHTTP(w, r)
 	}))
-	t.Cleanup(s.Close)
-	l.url = s.URL
 	return l
 }
 
@@ -84,7 +75,7 @@ func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
 	body := fmt.Sprintf(`{"events":[{"action":%q,"timestamp":%q,
 		"target":{"mediaType":%q,"repository":%q,"tag":%q,"digest":%q}}]}`,
 		action, time.Now().UTC().Format(time.RFC3339Nano), registry.MediaTypeOCIIndex, repo, tag, digest)
-	resp, err := http.Post("http://"+a.Config.HTTP.Listen+"/hooks/distribution", "application/json", bytes.NewReader([]byte(body)))
+	resp, err := httpClient(t).Post("http://"+a.Config.HTTP.Listen+"/hooks/distribution", "application/json", bytes.NewReader([]byte(body)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,8 +87,9 @@ func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
 
 // TestAnnouncedBeforeItIsShown: a change that the registry announces before it shows it is published as soon
 // as it is shown, and no sweep is needed.
-func TestAnnouncedBeforeItIsShown(t *testing.T) {
-	t.Parallel()
+func TestAnnouncedBeforeItIsShown(t *testing.T) { inWorld(t, testAnnouncedBeforeItIsShown) }
+
+func testAnnouncedBeforeItIsShown(t *testing.T) {
 	reg := newLagging(t, embeddedRegistry(t))
 	c := newCounting(t, reg.url)
 	a := startHeadquarters(t, c)
@@ -177,7 +169,10 @@ func TestAnnouncedBeforeItIsShown(t *testing.T) {
 // TestAnnouncedOverWhatWasThereBefore: what was in the registry before the agent is not published because a
 // push that replaces it is announced before it is shown.
 func TestAnnouncedOverWhatWasThereBefore(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testAnnouncedOverWhatWasThereBefore)
+}
+
+func testAnnouncedOverWhatWasThereBefore(t *testing.T) {
 	direct := embeddedRegistry(t)
 	reg := newLagging(t, direct)
 	c := &counting{direct: direct}
@@ -201,8 +196,9 @@ func TestAnnouncedOverWhatWasThereBefore(t *testing.T) {
 
 // TestAnnouncedAndAskedFor: publish and promote use a push that was announced, even if the registry still
 // shows the one before it.
-func TestAnnouncedAndAskedFor(t *testing.T) {
-	t.Parallel()
+func TestAnnouncedAndAskedFor(t *testing.T) { inWorld(t, testAnnouncedAndAskedFor) }
+
+func testAnnouncedAndAskedFor(t *testing.T) {
 	reg := newLagging(t, embeddedRegistry(t))
 	c := newCounting(t, reg.url)
 	a := startHeadquarters(t, c)
@@ -237,8 +233,9 @@ func TestAnnouncedAndAskedFor(t *testing.T) {
 
 // TestAnnouncedLate: a push that the registry doesn't show a minute after it has reported it is unpublished, and found when
 // the registry shows it, however late that is.
-func TestAnnouncedLate(t *testing.T) {
-	t.Parallel()
+func TestAnnouncedLate(t *testing.T) { inWorld(t, testAnnouncedLate) }
+
+func testAnnouncedLate(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "").start().ready()
 	k, ref := work.Key{Repository: "app/web", Tag: "late"}, at("app/web:late")
@@ -246,6 +243,7 @@ func TestAnnouncedLate(t *testing.T) {
 	now := time.Now()
 	m.publisher.Announced.Note(k, publish.Announcement{Digest: registry.DigestOf([]byte(content)), At: now,
 		Checks: publish.MaxChecks - 1})
+	time.Sleep(time.Minute)
 	if again := m.publisher.CheckChange(t.Context(), k); again <= 0 {
 		t.Error("it is not checked again")
 	}

@@ -39,7 +39,7 @@ func (f *issuing) members() (all [3]*joined) {
 		if err != nil {
 			f.t.Fatal(err)
 		}
-		all[i+1] = &joined{t: f.t, file: file, options: f.options}
+		all[i+1] = &joined{t: f.t, file: file}
 		all[i+1].start()
 		if got := all[i+1].Config.Authority.Lifetime; got != f.life {
 			f.t.Errorf("%s issues certificates for %s, not for %s", site, got, f.life)
@@ -96,8 +96,9 @@ func (s *joined) certified(key []byte, trusted int) {
 
 // TestAuthority_OutlivesItsMachine: each member of headquarters gets the authority, also after it was replaced at any of
 // them. When the disk of the first one is lost, certificates renew, and new sites join.
-func TestAuthority_OutlivesItsMachine(t *testing.T) {
-	t.Parallel()
+func TestAuthority_OutlivesItsMachine(t *testing.T) { inWorld(t, testAuthorityOutlivesItsMachine) }
+
+func testAuthorityOutlivesItsMachine(t *testing.T) {
 	f := newIssuing(t, time.Minute)
 	all := f.members()
 	gd := f.join("hq/gd", "gd-a")
@@ -151,8 +152,9 @@ func TestAuthority_OutlivesItsMachine(t *testing.T) {
 
 // TestAuthority_ChangedMeanwhile: a member of headquarters that was off while the authority was replaced comes back by
 // itself and gets the new one, also if its files look newer because they were restored from a backup.
-func TestAuthority_ChangedMeanwhile(t *testing.T) {
-	t.Parallel()
+func TestAuthority_ChangedMeanwhile(t *testing.T) { inWorld(t, testAuthorityChangedMeanwhile) }
+
+func testAuthorityChangedMeanwhile(t *testing.T) {
 	f := newIssuing(t, 30*time.Second)
 	all := f.members()
 	all[2].stop()
@@ -179,8 +181,9 @@ func TestAuthority_ChangedMeanwhile(t *testing.T) {
 
 // TestAuthority_AllCertificatesEnded: headquarters and the groups below come back by themselves after a time in which
 // all certificates have ended.
-func TestAuthority_AllCertificatesEnded(t *testing.T) {
-	t.Parallel()
+func TestAuthority_AllCertificatesEnded(t *testing.T) { inWorld(t, testAuthorityAllCertificatesEnded) }
+
+func testAuthorityAllCertificatesEnded(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	all := f.members()
 	gd := f.join("hq/gd", "gd-a")
@@ -211,8 +214,9 @@ func TestAuthority_AllCertificatesEnded(t *testing.T) {
 
 // TestAuthority_EndedBeforeMember: a new member of headquarters starts only after its first certificate has ended. It
 // knows nobody but the members in its configuration, and gets in by itself.
-func TestAuthority_EndedBeforeMember(t *testing.T) {
-	t.Parallel()
+func TestAuthority_EndedBeforeMember(t *testing.T) { inWorld(t, testAuthorityEndedBeforeMember) }
+
+func testAuthorityEndedBeforeMember(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
 	if err != nil {
@@ -221,15 +225,16 @@ func TestAuthority_EndedBeforeMember(t *testing.T) {
 	if err := identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-b"}, identity.IssueOptions{OutDir: filepath.Dir(file), TTL: time.Nanosecond}); err != nil {
 		t.Fatal(err)
 	}
-	second := &joined{t: t, file: file, options: f.options}
+	second := &joined{t: t, file: file}
 	second.start()
 	second.voters(2)
 }
 
 // TestRenew_Removed: a site that was removed from its group gets no new certificate, and one that was removed from
 // headquarters neither a certificate nor the authority.
-func TestRenew_Removed(t *testing.T) {
-	t.Parallel()
+func TestRenew_Removed(t *testing.T) { inWorld(t, testRenewRemoved) }
+
+func testRenewRemoved(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	all := f.members()
 	gd := f.join("hq/gd", "gd-a")
@@ -258,8 +263,9 @@ func TestRenew_Removed(t *testing.T) {
 }
 
 // TestDoctor_OneAuthority: doctor says that only one member of headquarters has the authority, and what it says helps.
-func TestDoctor_OneAuthority(t *testing.T) {
-	t.Parallel()
+func TestDoctor_OneAuthority(t *testing.T) { inWorld(t, testDoctorOneAuthority) }
+
+func testDoctorOneAuthority(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
 	if err != nil {
@@ -270,7 +276,7 @@ func TestDoctor_OneAuthority(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := regexp.MustCompile(`authority:\n(  .*\n)+`).ReplaceAll(whole, nil) // as earlier versions wrote it
-	second := &joined{t: t, file: file, options: f.options}
+	second := &joined{t: t, file: file}
 	for _, tt := range []struct {
 		text       []byte
 		state, fix string
@@ -294,8 +300,9 @@ func TestDoctor_OneAuthority(t *testing.T) {
 }
 
 // TestCopyAuthority_OnlyForMembers: neither a site below nor a client without a certificate gets the authority.
-func TestCopyAuthority_OnlyForMembers(t *testing.T) {
-	t.Parallel()
+func TestCopyAuthority_OnlyForMembers(t *testing.T) { inWorld(t, testCopyAuthorityOnlyForMembers) }
+
+func testCopyAuthorityOnlyForMembers(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	conn, err := gd.Peers.Conn(t.Context(), f.hq.Config.Fabric.Listen)
@@ -306,7 +313,7 @@ func TestCopyAuthority_OnlyForMembers(t *testing.T) {
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a province: %v, %v", res, err)
 	}
-	res, err = enroll.Ask(t.Context(), nil, f.hq.Config.Fabric.Listen, gd.Identity.OpenClientTLS(enroll.Protocol, enroll.Related("hq")),
+	res, err = enroll.Ask(t.Context(), dialer(t), f.hq.Config.Fabric.Listen, gd.Identity.OpenClientTLS(enroll.Protocol, enroll.Related("hq")),
 		func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.CopyAuthorityResponse, error) {
 			return c.CopyAuthority(ctx, &joinv1.CopyAuthorityRequest{})
 		})
@@ -332,8 +339,9 @@ func (f *issuing) asThief() context.Context {
 
 // TestRotate_Leaked: after the key of the authority was leaked, no certificate of the old one renews. Its site joins
 // again with a new token.
-func TestRotate_Leaked(t *testing.T) {
-	t.Parallel()
+func TestRotate_Leaked(t *testing.T) { inWorld(t, testRotateLeaked) }
+
+func testRotateLeaked(t *testing.T) {
 	f := newIssuing(t, time.Minute)
 	gd := f.join("hq/gd", "gd-a")
 	off := f.join("hq/hn", "hn-a")
@@ -367,8 +375,9 @@ func TestRotate_Leaked(t *testing.T) {
 
 // TestRotate_LeakedAtOnce: if the old authority is not trusted for another moment, the agent that has the new one gets a
 // certificate by itself. The other members of headquarters need one from a person, and all other sites join again.
-func TestRotate_LeakedAtOnce(t *testing.T) {
-	t.Parallel()
+func TestRotate_LeakedAtOnce(t *testing.T) { inWorld(t, testRotateLeakedAtOnce) }
+
+func testRotateLeakedAtOnce(t *testing.T) {
 	f := newIssuing(t, time.Minute)
 	members := f.members()
 	gd := f.join("hq/gd", "gd-a")

@@ -17,8 +17,9 @@ import (
 // TestAway_HangingRegistry: a registry accepts connections and never answers. The site below its site gets a new
 // image all the same. The manifest is too large to come with the record, a layer too large for the spool in between, and
 // headquarters lacks a foreign layer.
-func TestAway_HangingRegistry(t *testing.T) {
-	t.Parallel()
+func TestAway_HangingRegistry(t *testing.T) { inWorld(t, testAwayHangingRegistry) }
+
+func testAwayHangingRegistry(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\nlimits: {spool: 4MiB}", g.url)
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd", "hq/gd/sz")

@@ -1,21 +1,15 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
@@ -36,39 +30,18 @@ type master struct {
 // newMaster prepares a site beside a registry that sends no notifications. It sweeps all the time.
 func newMaster(t testing.TB, url, more string) *master {
 	t.Helper()
-	raft, dir := agenttest.FreeAddr(), t.TempDir()
+	raft, dir := freeAddr(t), t.TempDir()
 	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\n"+
 		"fabric: {listen: %q, socket: %s}\nhttp: {listen: %q}\n"+
 		"registry: {type: oci, url: %q%s}\nsweep: {interval: 200ms}\n",
-		filepath.Join(dir, "data"), raft, raft, agenttest.FreeAddr(), filepath.Join(dir, "s"), agenttest.FreeAddr(), url, more)
-	cfg, err := config.Parse("test", []byte(text), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &master{t: t, cfg: cfg}
+		filepath.Join(dir, "data"), raft, raft, freeAddr(t), socket(t), freeAddr(t), url, more)
+	return &master{t: t, cfg: parseConfig(t, text)}
 }
 
 func (m *master) start() *master {
 	m.t.Helper()
-	a, err := New(m.cfg, testOptions())
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- a.Run(ctx) }()
-	stopped := false
-	m.Agent, m.stop = a, func() {
-		if stopped {
-			return
-		}
-		stopped = true
-		cancel()
-		if err := <-done; err != nil {
-			m.t.Error(err)
-		}
-	}
-	m.t.Cleanup(m.stop)
+	m.Agent = newAgent(m.t, m.cfg)
+	m.stop = run(m.t, m.Agent)
 	return m
 }
 
@@ -165,8 +138,9 @@ func under(prefix string) func(*http.Request) bool {
 
 // TestBaseline_ClosedRepository: a repository that can't be listed delays no other repository, from the
 // first start on.
-func TestBaseline_ClosedRepository(t *testing.T) {
-	t.Parallel()
+func TestBaseline_ClosedRepository(t *testing.T) { inWorld(t, testBaselineClosedRepository) }
+
+func testBaselineClosedRepository(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	c.put(t, "closed/app", "1", note("closed"))
@@ -192,8 +166,9 @@ func TestBaseline_ClosedRepository(t *testing.T) {
 }
 
 // TestBaseline_HangingRepository: a repository whose list never comes delays no push to another.
-func TestBaseline_HangingRepository(t *testing.T) {
-	t.Parallel()
+func TestBaseline_HangingRepository(t *testing.T) { inWorld(t, testBaselineHangingRepository) }
+
+func testBaselineHangingRepository(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	c.put(t, "hangs/app", "old", note("old"))
@@ -224,8 +199,9 @@ func TestBaseline_HangingRepository(t *testing.T) {
 
 // TestBaseline_NoCatalog: if the registry does not list its repositories, the agent sweeps those that it
 // knows from elsewhere.
-func TestBaseline_NoCatalog(t *testing.T) {
-	t.Parallel()
+func TestBaseline_NoCatalog(t *testing.T) { inWorld(t, testBaselineNoCatalog) }
+
+func testBaselineNoCatalog(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	g.refuses(under("/v2/_catalog"))
@@ -256,7 +232,10 @@ func TestBaseline_NoCatalog(t *testing.T) {
 // TestBaseline_PushDuringTheFirstSweep: what is pushed while the first sweep reads what old tags show is a
 // push.
 func TestBaseline_PushDuringTheFirstSweep(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testBaselinePushDuringTheFirstSweep)
+}
+
+func testBaselinePushDuringTheFirstSweep(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	for i := range 5 {
@@ -284,8 +263,9 @@ func TestBaseline_PushDuringTheFirstSweep(t *testing.T) {
 
 // TestBaseline_Restart: a restarted agent completes the baseline that it had begun. A push that was
 // reported before the restart is published.
-func TestBaseline_Restart(t *testing.T) {
-	t.Parallel()
+func TestBaseline_Restart(t *testing.T) { inWorld(t, testBaselineRestart) }
+
+func testBaselineRestart(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	c.put(t, "app/done", "old", note("old"))
@@ -306,8 +286,9 @@ func TestBaseline_Restart(t *testing.T) {
 
 // TestBaseline_Restored: what a registry has after it was restored from a backup is not a push. What is
 // pushed later is one, even if a repository can't be listed.
-func TestBaseline_Restored(t *testing.T) {
-	t.Parallel()
+func TestBaseline_Restored(t *testing.T) { inWorld(t, testBaselineRestored) }
+
+func testBaselineRestored(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	c.put(t, "closed/app", "1", note("closed"))
@@ -350,28 +331,16 @@ func TestBaseline_Restored(t *testing.T) {
 
 // TestBaseline_Wiped: after a registry has lost everything, an old image that is pushed again is a push,
 // even without a notification.
-func TestBaseline_Wiped(t *testing.T) {
-	t.Parallel()
+func TestBaseline_Wiped(t *testing.T) { inWorld(t, testBaselineWiped) }
+
+func testBaselineWiped(t *testing.T) {
 	before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
-	var serves atomic.Pointer[url.URL]
-	use := func(c *counting) {
-		u, err := url.Parse(c.direct)
-		if err != nil {
-			t.Fatal(err)
-		}
-		serves.Store(u)
-	}
-	use(before)
-	s := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(serves.Load())
-		r.Out.Host = r.In.Host
-	}})
-	t.Cleanup(s.Close)
+	s := newSwitchable(t, before)
 	before.put(t, "app/lone", "old", note("old"))
-	m := newMaster(t, s.URL, "").start().ready()
+	m := newMaster(t, s.url, "").start().ready()
 	m.leaves("app/lone:old")
 	m.hasMarker()
-	use(after)
+	s.use(t, after)
 	until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 && m.history.ReposListed() })
 	m.leaves()
 	after.put(t, "app/lone", "old", note("old"))
@@ -380,11 +349,8 @@ func TestBaseline_Wiped(t *testing.T) {
 
 func deleteMarker(t *testing.T, direct string) {
 	t.Helper()
-	client, err := registry.New(registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err == nil {
-		err = client.DeleteTag(t.Context(), local.MarkerRepository, history.MarkerTag("hq-a"))
-	}
-	if err != nil {
+	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
+	if err := client.DeleteTag(t.Context(), local.MarkerRepository, history.MarkerTag("hq-a")); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -394,7 +360,7 @@ func deleteMarker(t *testing.T, direct string) {
 func TestBaseline_EarlierVersion(t *testing.T) {
 	t.Parallel()
 	for _, finished := range []bool{true, false} {
-		t.Run(fmt.Sprint(finished), func(t *testing.T) {
+		subtestInWorld(t, fmt.Sprint(finished), func(t *testing.T) {
 			direct := embeddedRegistry(t)
 			c := newCounting(t, direct)
 			digest := c.put(t, "app/web", "old", note("old"))
@@ -426,19 +392,17 @@ func TestBaseline_EarlierVersion(t *testing.T) {
 
 // TestBaseline_DeletedAndPushedAgain: an old image whose tag was deleted is forgotten, so the same content is
 // a push when it comes again.
-func TestBaseline_DeletedAndPushedAgain(t *testing.T) {
-	t.Parallel()
+func TestBaseline_DeletedAndPushedAgain(t *testing.T) { inWorld(t, testBaselineDeletedAndPushedAgain) }
+
+func testBaselineDeletedAndPushedAgain(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c := newCounting(t, direct)
 	c.put(t, "app/web", "old", note("old"))
 	c.put(t, "app/web", "stays", note("stays"))
 	m := newMaster(t, direct, "").start().ready()
 	m.leaves("app/web:old", "app/web:stays")
-	client, err := registry.New(registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err == nil {
-		err = client.DeleteTag(t.Context(), "app/web", "old")
-	}
-	if err != nil {
+	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
+	if err := client.DeleteTag(t.Context(), "app/web", "old"); err != nil {
 		t.Fatal(err)
 	}
 	m.leaves("app/web:stays")
@@ -449,8 +413,9 @@ func TestBaseline_DeletedAndPushedAgain(t *testing.T) {
 
 // TestBaseline_AwayWithoutAMarker: if the registry can't have a marker, old images that disappear for a
 // while are still old when they return. That happens if a volume was not mounted.
-func TestBaseline_AwayWithoutAMarker(t *testing.T) {
-	t.Parallel()
+func TestBaseline_AwayWithoutAMarker(t *testing.T) { inWorld(t, testBaselineAwayWithoutAMarker) }
+
+func testBaselineAwayWithoutAMarker(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c, g := newCounting(t, direct), newGate(t, direct)
 	c.put(t, "app/web", "old", note("old"))
@@ -458,11 +423,8 @@ func TestBaseline_AwayWithoutAMarker(t *testing.T) {
 	g.refuses(func(r *http.Request) bool { return r.Method == http.MethodPut || r.Method == http.MethodPost })
 	m := newMaster(t, g.url, "").start().ready()
 	m.leaves("app/web:old", "app/web:stays")
-	client, err := registry.New(registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err == nil {
-		err = client.DeleteTag(t.Context(), "app/web", "old")
-	}
-	if err != nil {
+	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
+	if err := client.DeleteTag(t.Context(), "app/web", "old"); err != nil {
 		t.Fatal(err)
 	}
 	m.leaves("app/web:stays")
@@ -484,8 +446,9 @@ func unread(states map[string]store.RefState) bool {
 
 // TestBaseline_CostsOneListMore: the baseline reads no tags. After it, a sweep asks for each old tag once,
 // as for any other tag.
-func TestBaseline_CostsOneListMore(t *testing.T) {
-	t.Parallel()
+func TestBaseline_CostsOneListMore(t *testing.T) { inWorld(t, testBaselineCostsOneListMore) }
+
+func testBaselineCostsOneListMore(t *testing.T) {
 	const refs, tagsPer = 40, 20
 	c := newCounting(t, embeddedRegistry(t))
 	c.fill(t, refs, tagsPer)

@@ -34,8 +34,9 @@ func attach(t *testing.T, c treev1.TreeServiceClient, group, site string) (*tree
 }
 
 // TestCallers_OnlySitesAttach: a person's certificate is not good for a group, also not for the person's own.
-func TestCallers_OnlySitesAttach(t *testing.T) {
-	t.Parallel()
+func TestCallers_OnlySitesAttach(t *testing.T) { inWorld(t, testCallersOnlySitesAttach) }
+
+func testCallersOnlySitesAttach(t *testing.T) {
 	s := runSecured(t)
 	const city = "hq/gd/sz"
 	if r, err := attach(t, s.as(identity.ID{Group: city, Site: "sz-a"}), city, "sz-a"); r.GetWelcome() == nil {
@@ -62,8 +63,9 @@ func TestCallers_OnlySitesAttach(t *testing.T) {
 
 // TestCallers_Identify: members get the addresses of each other, and groups below get whether there is a
 // parent. Others are refused.
-func TestCallers_Identify(t *testing.T) {
-	t.Parallel()
+func TestCallers_Identify(t *testing.T) { inWorld(t, testCallersIdentify) }
+
+func testCallersIdentify(t *testing.T) {
 	s := runSecured(t)
 	for _, c := range []struct {
 		id            identity.ID
@@ -88,8 +90,9 @@ func TestCallers_Identify(t *testing.T) {
 
 // TestCallers_OnlyMembersFollow: a certificate for the group is not enough to take part in it. Only members are
 // followed, propose changes or speak with raft.
-func TestCallers_OnlyMembersFollow(t *testing.T) {
-	t.Parallel()
+func TestCallers_OnlyMembersFollow(t *testing.T) { inWorld(t, testCallersOnlyMembersFollow) }
+
+func testCallersOnlyMembersFollow(t *testing.T) {
 	s := runSecured(t)
 	for _, id := range []identity.ID{{Group: "hq/gd", Site: "gd-x"}, {Group: "hq/gd", User: "gd-a"},
 		{Group: "hq/gd/sz", Site: "gd-a"}} {

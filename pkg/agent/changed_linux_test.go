@@ -12,9 +12,6 @@ import (
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
-	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // runMembers starts the members of headquarters in one process. The first founds the group and leads it.
@@ -23,40 +20,22 @@ func runMembers(t *testing.T, registries ...string) []*live {
 	var members []string
 	raft := make([]string, len(registries))
 	for i := range registries {
-		raft[i] = agenttest.FreeAddr()
+		raft[i] = freeAddr(t)
 		members = append(members, fmt.Sprintf("s%d: %q", i, raft[i]))
 	}
 	var out []*live
 	for i, kind := range registries {
 		dir, reg := t.TempDir(), ""
 		if kind == "embedded" {
-			reg = agenttest.FreeAddr()
+			reg = freeAddr(t)
 			kind += fmt.Sprintf(", listen: %q", reg)
 		}
 		text := fmt.Sprintf("site: s%d\ngroup: hq\ndataDir: %s\n", i, filepath.Join(dir, "data")) +
 			fmt.Sprintf("raft: {listen: %q, members: {%s}}\n", raft[i], strings.Join(members, ", ")) +
-			fmt.Sprintf("fabric: {listen: %q, socket: %s}\n", agenttest.FreeAddr(), filepath.Join(dir, "s")) +
-			fmt.Sprintf("http: {listen: %q}\nregistry: {type: %s}\n", agenttest.FreeAddr(), kind)
-		cfg, err := config.Parse("test.yaml", []byte(text), func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
-		opts := testOptions()
-		opts.Timeouts.Heartbeat = 1500 * time.Millisecond // unlike others in tests, it has members that may be late
-		opts.Timeouts.Election, opts.Timeouts.Lease = opts.Timeouts.Heartbeat, opts.Timeouts.Heartbeat
-		a, err := New(cfg, opts)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(context.Background())
-		done := make(chan error, 1)
-		go func() { done <- a.Run(ctx) }()
-		t.Cleanup(func() {
-			cancel()
-			if err := <-done; err != nil {
-				t.Errorf("%s: %v", cfg.Site, err)
-			}
-		})
+			fmt.Sprintf("fabric: {listen: %q, socket: %s}\n", freeAddr(t), socket(t)) +
+			fmt.Sprintf("http: {listen: %q}\nregistry: {type: %s}\n", freeAddr(t), kind)
+		a := newAgent(t, parseConfig(t, text))
+		run(t, a)
 		out = append(out, &live{Agent: a, t: t, reg: reg})
 	}
 	return out
@@ -101,8 +80,9 @@ func readOnlyRaftLog(t *testing.T, l *live) (restore func()) {
 
 // TestKeepsChanging_RaftLog: a member that can't write its raft log has an old catalog, so the leader refuses its
 // proposals. It tries ever more rarely, reports why, and resumes when the log can be written.
-func TestKeepsChanging_RaftLog(t *testing.T) {
-	t.Parallel()
+func TestKeepsChanging_RaftLog(t *testing.T) { inWorld(t, testKeepsChangingRaftLog) }
+
+func testKeepsChangingRaftLog(t *testing.T) {
 	members := runMembers(t, "embedded", "embedded", "none")
 	leader, member := members[0], members[1]
 	const ref = "app/web:1"
@@ -141,8 +121,9 @@ func TestKeepsChanging_RaftLog(t *testing.T) {
 
 // TestHolds_LateCatalog: a member whose catalog is late does not release what the newest one needs. The content of a lost push has
 // no other tag.
-func TestHolds_LateCatalog(t *testing.T) {
-	t.Parallel()
+func TestHolds_LateCatalog(t *testing.T) { inWorld(t, testHoldsLateCatalog) }
+
+func testHoldsLateCatalog(t *testing.T) {
 	members := runMembers(t, "embedded", "embedded", "none")
 	leader, member := members[0], members[1]
 	digests := []string{member.push("app/web:1"), member.push("app/web:2")}

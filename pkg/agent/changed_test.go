@@ -3,9 +3,6 @@ package agent
 import (
 	"fmt"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -41,25 +38,19 @@ func (l *live) pause(ref, cause string) time.Duration {
 
 // TestKeepsChanging: the replicas of a registry differ, so each delivery fails. The attempts become rare,
 // and the site reports the reason. When the replicas agree, the tag is delivered.
-func TestKeepsChanging(t *testing.T) {
-	t.Parallel()
-	target, err := url.Parse(embeddedRegistry(t))
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestKeepsChanging(t *testing.T) { inWorld(t, testKeepsChanging) }
+
+func testKeepsChanging(t *testing.T) {
 	var asked atomic.Uint32
 	var differ atomic.Bool
-	s := httptest.NewServer(&httputil.ReverseProxy{
-		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host },
-		ModifyResponse: func(r *http.Response) error {
-			if differ.Load() && r.Request.Method == http.MethodHead && strings.HasSuffix(r.Request.URL.Path, "/app/web/manifests/1") {
-				r.Header.Set("Docker-Content-Digest", fmt.Sprintf("sha256:%064x", asked.Add(1)))
-			}
-			return nil
-		},
-	})
-	t.Cleanup(s.Close)
-	tree := runTree(t, map[string]*gate{"hq/gd": {url: s.URL}}, "hq", "hq/gd")
+	proxy := proxyTo(t, embeddedRegistry(t))
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if differ.Load() && r.Request.Method == http.MethodHead && strings.HasSuffix(r.Request.URL.Path, "/app/web/manifests/1") {
+			r.Header.Set("Docker-Content-Digest", fmt.Sprintf("sha256:%064x", asked.Add(1)))
+		}
+		return nil
+	}
+	tree := runTree(t, map[string]*gate{"hq/gd": {url: serveHTTP(t, proxy)}}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	gd.shows("app/web:1", hq.push("app/web:1"))
 	differ.Store(true)

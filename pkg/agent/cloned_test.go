@@ -9,32 +9,22 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
-	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // TestCloned: while two agents have the name of a city, headquarters names both and counts nothing as delivered there.
-func TestCloned(t *testing.T) {
-	t.Parallel()
+func TestCloned(t *testing.T) { inWorld(t, testCloned) }
+
+func testCloned(t *testing.T) {
 	sites := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, city := sites["hq"], sites["hq/gd/sz"]
-	dir, addr := t.TempDir(), agenttest.FreeAddr()
-	cfg, err := config.Parse("copy.yaml", fmt.Appendf(nil, `{site: %s, group: hq/gd/sz, dataDir: %q, raft: {listen: %q},
+	dir, addr := t.TempDir(), freeAddr(t)
+	cfg := parseConfig(t, fmt.Sprintf(`{site: %s, group: hq/gd/sz, dataDir: %q, raft: {listen: %q},
 fabric: {listen: %q, parents: [%q]}, http: {listen: %q}, registry: {type: embedded, listen: %q}}`,
-		city.Config.Site, dir, agenttest.FreeAddr(), addr, city.Config.Fabric.Parents[0], agenttest.FreeAddr(),
-		agenttest.FreeAddr()), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	clone, err := New(cfg, testOptions())
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan error, 1)
-	go func() { done <- clone.Run(t.Context()) }()
-	t.Cleanup(func() { <-done })
+		city.Config.Site, dir, freeAddr(t), addr, city.Config.Fabric.Parents[0], freeAddr(t),
+		freeAddr(t)))
+	run(t, newAgent(t, cfg))
 
 	ref := at("app/web:1")
 	city.shows(ref.String(), hq.push(ref.String()))

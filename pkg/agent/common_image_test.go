@@ -13,8 +13,9 @@ import (
 
 // TestRollback_CommonImage: when one of two products goes back, the other one keeps the image that both have, at every site. It
 // does not count as rolled back.
-func TestRollback_CommonImage(t *testing.T) {
-	t.Parallel()
+func TestRollback_CommonImage(t *testing.T) { inWorld(t, testRollbackCommonImage) }
+
+func testRollbackCommonImage(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -49,8 +50,9 @@ func TestRollback_CommonImage(t *testing.T) {
 
 // TestRollback_OtherProduct: a release file whose images are all in place is only a record. When the product that brought them goes
 // back, they stay, too.
-func TestRollback_OtherProduct(t *testing.T) {
-	t.Parallel()
+func TestRollback_OtherProduct(t *testing.T) { inWorld(t, testRollbackOtherProduct) }
+
+func testRollbackOtherProduct(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")

@@ -98,8 +98,9 @@ func TestContactReporter(t *testing.T) {
 }
 
 // TestElected: each root reports its election once.
-func TestElected(t *testing.T) {
-	t.Parallel()
+func TestElected(t *testing.T) { inWorld(t, testElected) }
+
+func testElected(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	waitFor(t, "the election is reported", func() error {
 		list, _, _ := hq.Events.Since(0)

@@ -6,15 +6,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 )
 
 // TestDoctor_NoRegistry: if the registry is down, /readyz, doctor and the preflight of a rollout give the
 // same reason, without error texts of Go.
-func TestDoctor_NoRegistry(t *testing.T) {
-	t.Parallel()
-	g := &gate{url: "http://" + agenttest.ClosedAddr(t)}
+func TestDoctor_NoRegistry(t *testing.T) { inWorld(t, testDoctorNoRegistry) }
+
+func testDoctorNoRegistry(t *testing.T) {
+	g := &gate{url: "http://" + freeAddr(t)}
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	const want = "the registry does not answer"
 	waitFor(t, "it was noticed", func() error {
@@ -37,8 +37,9 @@ func TestDoctor_NoRegistry(t *testing.T) {
 
 // TestRights_NoCatalog: if a registry refuses to list its repositories, doctor asks headquarters to set
 // their names. Other sites need no list, and may not set one.
-func TestRights_NoCatalog(t *testing.T) {
-	t.Parallel()
+func TestRights_NoCatalog(t *testing.T) { inWorld(t, testRightsNoCatalog) }
+
+func testRightsNoCatalog(t *testing.T) {
 	gates := map[string]*gate{"hq": newGate(t, embeddedRegistry(t)), "hq/gd": newGate(t, embeddedRegistry(t))}
 	for _, g := range gates {
 		g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/_catalog") })

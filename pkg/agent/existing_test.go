@@ -45,8 +45,9 @@ func (m *master) listExisting(patterns ...string) (refs []string, err error) {
 
 // TestExisting: tree and doctor count the images from before fanout. Users can list them by pattern, and
 // publish them.
-func TestExisting(t *testing.T) {
-	t.Parallel()
+func TestExisting(t *testing.T) { inWorld(t, testExisting) }
+
+func testExisting(t *testing.T) {
 	direct := embeddedRegistry(t)
 	c := newCounting(t, direct)
 	c.put(t, "app/api", "1", note("1"))

@@ -40,8 +40,9 @@ func wantRefusal(t *testing.T, err error, text string) {
 }
 
 // TestFaults_Stored checks that faulty guards are refused, and what happens to those that an earlier release stored.
-func TestFaults_Stored(t *testing.T) {
-	t.Parallel()
+func TestFaults_Stored(t *testing.T) { inWorld(t, testFaultsStored) }
+
+func testFaultsStored(t *testing.T) {
 	f, ctx := newIssuing(t, time.Hour), t.Context()
 	server := &admin.Server{Parts: f.hq.admin, Local: true}
 	store := func(c *catalogv1.Change) {
@@ -105,8 +106,9 @@ func TestFaults_Stored(t *testing.T) {
 }
 
 // TestFaults_Configuration checks that an agent starts with a faulty file, and reports that until a reload corrects it.
-func TestFaults_Configuration(t *testing.T) {
-	t.Parallel()
+func TestFaults_Configuration(t *testing.T) { inWorld(t, testFaultsConfiguration) }
+
+func testFaultsConfiguration(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	gd.stop()
@@ -130,7 +132,7 @@ func TestFaults_Configuration(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = log.Close() })
-	gd.options = func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) }
+	gd.options = append(gd.options, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	faulty := withRate("8MBps")
 	gd.start()
 	waitForFault(f, gd, "8MBps", true)

@@ -42,7 +42,7 @@ func (l *live) putBlob(repo string, content []byte) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	if err := remote.WriteLayer(r, static.NewLayer(content, "text/plain")); err != nil {
+	if err := remote.WriteLayer(r, static.NewLayer(content, "text/plain"), via(l.t)); err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -58,8 +58,9 @@ func (l *live) hasBlob(repo, digest string) {
 
 // TestForeignLayers: sites get the foreign layers that headquarters has, and deliver an image without the
 // others. The next check finds a layer that reaches headquarters later.
-func TestForeignLayers(t *testing.T) {
-	t.Parallel()
+func TestForeignLayers(t *testing.T) { inWorld(t, testForeignLayers) }
+
+func testForeignLayers(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, sz := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
 	own, has, lacks := []byte("own"), []byte("foreign, pushed on purpose"), []byte("foreign, not pushed")
@@ -96,8 +97,9 @@ func TestForeignLayers(t *testing.T) {
 }
 
 // TestForeignLayers_SourceAway: the image waits while a source can't report whether it has the layer.
-func TestForeignLayers_SourceAway(t *testing.T) {
-	t.Parallel()
+func TestForeignLayers_SourceAway(t *testing.T) { inWorld(t, testForeignLayersSourceAway) }
+
+func testForeignLayersSourceAway(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -139,8 +141,9 @@ func TestForeignLayers_SourceAway(t *testing.T) {
 
 // TestForeignLayers_EarlierVersion: an earlier version refuses the question for foreign layers. The image
 // is delivered without them.
-func TestForeignLayers_EarlierVersion(t *testing.T) {
-	t.Parallel()
+func TestForeignLayers_EarlierVersion(t *testing.T) { inWorld(t, testForeignLayersEarlierVersion) }
+
+func testForeignLayersEarlierVersion(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	layer := []byte("foreign")
@@ -184,8 +187,7 @@ func (l *live) request(method, path, contentType string, body []byte) {
 		l.t.Fatal(err)
 	}
 	req.Header.Set("Content-Type", contentType)
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // as in counting.put
-	resp, err := client.Do(req)
+	resp, err := httpClient(l.t).Do(req)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -196,8 +198,9 @@ func (l *live) request(method, path, contentType string, body []byte) {
 }
 
 // TestBuildCache: an index whose entries are layers is delivered with them.
-func TestBuildCache(t *testing.T) {
-	t.Parallel()
+func TestBuildCache(t *testing.T) { inWorld(t, testBuildCache) }
+
+func testBuildCache(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
 	layer, config := bytes.Repeat([]byte("layer"), 1000), []byte(`{"layers":[]}`)
@@ -231,8 +234,9 @@ func (l *live) recordOf(ref string) *catalogv1.Record {
 
 // TestPlatformDeleted: a registry that lost a platform of an image gets it back, headquarters' from below. It reports the
 // deletion, or the sweep finds it.
-func TestPlatformDeleted(t *testing.T) {
-	t.Parallel()
+func TestPlatformDeleted(t *testing.T) { inWorld(t, testPlatformDeleted) }
+
+func testPlatformDeleted(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]

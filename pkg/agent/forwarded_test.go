@@ -13,8 +13,9 @@ import (
 )
 
 // TestJoin_ThroughAForwardedPort: the configuration gets the addresses that work from the new site.
-func TestJoin_ThroughAForwardedPort(t *testing.T) {
-	t.Parallel()
+func TestJoin_ThroughAForwardedPort(t *testing.T) { inWorld(t, testJoinThroughAForwardedPort) }
+
+func testJoinThroughAForwardedPort(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	const public = "gateway.test:17400"
@@ -31,7 +32,7 @@ func TestJoin_ThroughAForwardedPort(t *testing.T) {
 			if addr != public {
 				return nil, errors.New("no route to a private address")
 			}
-			return new(net.Dialer).DialContext(ctx, "tcp", c.leadsTo)
+			return dialer(t)(ctx, c.leadsTo)
 		}
 		file, err := e.Enroll(t.Context())
 		if err != nil {

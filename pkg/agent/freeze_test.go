@@ -20,8 +20,9 @@ import (
 
 // TestFreeze: a freeze keeps the tags of a group, and of the groups below it, unchanged. Content is still
 // delivered. When the freeze ends, the tags move.
-func TestFreeze(t *testing.T) {
-	t.Parallel()
+func TestFreeze(t *testing.T) { inWorld(t, testFreeze) }
+
+func testFreeze(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, city := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
 	one := hq.push("app/web:1")
@@ -96,8 +97,9 @@ func TestFreeze(t *testing.T) {
 
 // TestFreeze_FromAbove: headquarters freezes and thaws a city, and has it go back from an image that was rolled back. The
 // province between them passes that on, and everything else in the city stays frozen.
-func TestFreeze_FromAbove(t *testing.T) {
-	t.Parallel()
+func TestFreeze_FromAbove(t *testing.T) { inWorld(t, testFreezeFromAbove) }
+
+func testFreezeFromAbove(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, city := tree["hq"], tree["hq/gd/sz"]
 	good, kept := hq.push("app/web:1"), hq.push("app/db:1")
@@ -147,8 +149,9 @@ func TestFreeze_FromAbove(t *testing.T) {
 
 // TestFreeze_NewerPolicy: headquarters names the tags that a policy lets change before a freeze ends, also if the policy is
 // newer than their last push. Tags that the group doesn't show don't count.
-func TestFreeze_NewerPolicy(t *testing.T) {
-	t.Parallel()
+func TestFreeze_NewerPolicy(t *testing.T) { inWorld(t, testFreezeNewerPolicy) }
+
+func testFreezeNewerPolicy(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.push("app/web:1")
@@ -179,7 +182,10 @@ func TestFreeze_NewerPolicy(t *testing.T) {
 // same two refs was promoted since. If frozen groups are to go back, too, both tags there show what they showed before the
 // first release, and the newer one waits for the end of the freeze.
 func TestFreeze_RolledBackBelowANewerRelease(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testFreezeRolledBackBelowANewerRelease)
+}
+
+func testFreezeRolledBackBelowANewerRelease(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const web, db = "prod/web:live", "prod/db:live"
@@ -219,8 +225,9 @@ func TestFreeze_RolledBackBelowANewerRelease(t *testing.T) {
 
 // TestFreeze_RolledBackBelowAHotfix: a province is frozen while a release of two refs soaks. A hotfix of one of them reaches
 // only headquarters. The release is rolled back, also where frozen: then the province shows both refs as before the release.
-func TestFreeze_RolledBackBelowAHotfix(t *testing.T) {
-	t.Parallel()
+func TestFreeze_RolledBackBelowAHotfix(t *testing.T) { inWorld(t, testFreezeRolledBackBelowAHotfix) }
+
+func testFreezeRolledBackBelowAHotfix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const web, db = "prod/web:live", "prod/db:live"
@@ -264,8 +271,9 @@ func TestFreeze_RolledBackBelowAHotfix(t *testing.T) {
 
 // TestFreeze_EndsDuringADelivery: content arrives while its tag is frozen, and the freeze ends before all of it is there.
 // The tag changes at once, and not with the next sweep.
-func TestFreeze_EndsDuringADelivery(t *testing.T) {
-	t.Parallel()
+func TestFreeze_EndsDuringADelivery(t *testing.T) { inWorld(t, testFreezeEndsDuringADelivery) }
+
+func testFreezeEndsDuringADelivery(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]

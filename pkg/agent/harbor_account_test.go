@@ -13,8 +13,9 @@ import (
 
 // TestHarborAccount_Expires: doctor warns before the account expires, and names the command afterwards. When that has
 // touched the file with the password, the agent logs in again.
-func TestHarborAccount_Expires(t *testing.T) {
-	t.Parallel()
+func TestHarborAccount_Expires(t *testing.T) { inWorld(t, testHarborAccountExpires) }
+
+func testHarborAccountExpires(t *testing.T) {
 	h, m := harborMaster(t)
 	m.start().ready()
 	for days, state := range map[int]string{90: diagnose.CheckOK, 10: diagnose.CheckWarn} {
@@ -40,8 +41,9 @@ func TestHarborAccount_Expires(t *testing.T) {
 }
 
 // TestHarborAccount_OldVersion: doctor asks for no right that the version lacks.
-func TestHarborAccount_OldVersion(t *testing.T) {
-	t.Parallel()
+func TestHarborAccount_OldVersion(t *testing.T) { inWorld(t, testHarborAccountOldVersion) }
+
+func testHarborAccountOldVersion(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) {
 		k.Version, k.ArtifactRight, k.NoQuotaRight, k.NoCatalog = "v2.7.4", true, true, true

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -36,8 +35,9 @@ func (m *master) checkHarbor(t *testing.T, name string) diagnose.Check {
 
 // TestHarborWebhooks: the agent gives each project the webhook, also later ones, if its account may. Otherwise doctor
 // names the projects and the command that repairs it.
-func TestHarborWebhooks(t *testing.T) {
-	t.Parallel()
+func TestHarborWebhooks(t *testing.T) { inWorld(t, testHarborWebhooks) }
+
+func testHarborWebhooks(t *testing.T) {
 	h, m := harborMaster(t)
 	h.SetProject("app", harbortest.Project{})
 	secret := filepath.Join(t.TempDir(), "secret")
@@ -74,11 +74,12 @@ func TestHarborWebhooks(t *testing.T) {
 }
 
 // TestHarborWebhooks_Unreachable: doctor finds out that Harbor does not reach the agent.
-func TestHarborWebhooks_Unreachable(t *testing.T) {
-	t.Parallel()
+func TestHarborWebhooks_Unreachable(t *testing.T) { inWorld(t, testHarborWebhooksUnreachable) }
+
+func testHarborWebhooksUnreachable(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight = true })
-	m.cfg.Webhook.URL = "http://" + agenttest.FreeAddr() + "/hooks/harbor"
+	m.cfg.Webhook.URL = "http://" + freeAddr(t) + "/hooks/harbor"
 	m.start().ready()
 	m.doctor.HookWait = 300 * time.Millisecond
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckWarn || !strings.Contains(c.Detail, "did not report a push to "+m.cfg.Webhook.URL) {
@@ -87,13 +88,15 @@ func TestHarborWebhooks_Unreachable(t *testing.T) {
 }
 
 // TestHarborWebhooks_Shadow: in shadow mode nothing is pushed, so doctor does not say that webhooks arrive.
-func TestHarborWebhooks_Shadow(t *testing.T) {
-	t.Parallel()
+func TestHarborWebhooks_Shadow(t *testing.T) { inWorld(t, testHarborWebhooksShadow) }
+
+func testHarborWebhooksShadow(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight, k.ArtifactRight = true, true })
 	h.SetProject("app", harbortest.Project{})
-	m.cfg.Mode, m.cfg.Webhook.URL = config.ModeShadow, "http://"+agenttest.FreeAddr()+"/hooks/harbor"
-	admin, err := harbor.New(harbor.Config{URL: m.cfg.Registry.URL, Username: harbortest.Administrator, Password: harbortest.AdministratorPassword})
+	m.cfg.Mode, m.cfg.Webhook.URL = config.ModeShadow, "http://"+freeAddr(t)+"/hooks/harbor"
+	admin, err := harbor.New(harbor.Config{URL: m.cfg.Registry.URL, Transport: transport(t),
+		Username: harbortest.Administrator, Password: harbortest.AdministratorPassword})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,8 +132,9 @@ func TestHarborWebhooks_Shadow(t *testing.T) {
 }
 
 // TestHarborWebhooks_ByHand: without webhook.url people create the webhooks, and doctor names the projects without one.
-func TestHarborWebhooks_ByHand(t *testing.T) {
-	t.Parallel()
+func TestHarborWebhooks_ByHand(t *testing.T) { inWorld(t, testHarborWebhooksByHand) }
+
+func testHarborWebhooksByHand(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight, k.ArtifactRight = true, true })
 	m.start().ready()

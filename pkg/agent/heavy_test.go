@@ -6,8 +6,9 @@ import (
 
 // TestManifests_BytesAreNotHeld: an image with large manifests is delivered whole, and its closure has no bytes of
 // manifests.
-func TestManifests_BytesAreNotHeld(t *testing.T) {
-	t.Parallel()
+func TestManifests_BytesAreNotHeld(t *testing.T) { inWorld(t, testManifestsBytesAreNotHeld) }
+
+func testManifestsBytesAreNotHeld(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const ref, n = "app/many:1", 8

@@ -19,8 +19,9 @@ import (
 
 // TestHoldsCopied: a rule of Harbor copies the holds of a site to another one. Both sites remove them when nothing needs
 // them any more: the first although its repositories went back to Harbor, the other one since fanout delivers there now.
-func TestHoldsCopied(t *testing.T) {
-	t.Parallel()
+func TestHoldsCopied(t *testing.T) { inWorld(t, testHoldsCopied) }
+
+func testHoldsCopied(t *testing.T) {
 	b, gb, _ := serveHarbor(t)
 	c, gc, _ := serveHarbor(t)
 	b.AddRule(harbortest.Rule{Name: "to-sz", To: c, Address: gc.url, Repositories: "app/**"})
@@ -102,8 +103,9 @@ func TestHoldsCopied(t *testing.T) {
 
 // TestHoldsCopied_Headquarters: a registry of headquarters gets a hold from elsewhere. It is removed, unless another fabric
 // also publishes from the registry and may need it.
-func TestHoldsCopied_Headquarters(t *testing.T) {
-	t.Parallel()
+func TestHoldsCopied_Headquarters(t *testing.T) { inWorld(t, testHoldsCopiedHeadquarters) }
+
+func testHoldsCopiedHeadquarters(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour

@@ -9,7 +9,9 @@ import (
 
 // TestHoldsKeptByRule: a rule makes every tag immutable, also the tags of holds. That is reported once.
 // When the rule is removed, the holds are deleted.
-func TestHoldsKeptByRule(t *testing.T) {
+func TestHoldsKeptByRule(t *testing.T) { inWorld(t, testHoldsKeptByRule) }
+
+func testHoldsKeptByRule(t *testing.T) {
 	h := newHarborTree(t)
 	digest := h.hq.push("team/app:1")
 	h.gd.shows("team/app:1", digest)

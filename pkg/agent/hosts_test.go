@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -9,40 +8,24 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // TestHosts: with http.hosts, an agent answers only under these names, and to health checks by address.
-func TestHosts(t *testing.T) {
-	t.Parallel()
-	addr, raft := agenttest.FreeAddr(), agenttest.FreeAddr()
+func TestHosts(t *testing.T) { inWorld(t, testHosts) }
+
+func testHosts(t *testing.T) {
+	addr, raft := freeAddr(t), freeAddr(t)
 	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q}\nfabric: {listen: %q}\nregistry: {type: none}\n"+
-		"http: {listen: %q, hosts: [Fanout.example.com]}\n", t.TempDir(), raft, agenttest.FreeAddr(), addr)
-	cfg, err := config.Parse("test", []byte(text), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := New(cfg, testOptions())
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- a.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
+		"http: {listen: %q, hosts: [Fanout.example.com]}\n", t.TempDir(), raft, freeAddr(t), addr)
+	run(t, newAgent(t, parseConfig(t, text)))
 	ask := func(host string) (int, string, error) {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/healthz", nil)
 		if err != nil {
 			return 0, "", err
 		}
 		req.Host = host
-		resp, err := http.DefaultClient.Do(req)
+		resp, err := httpClient(t).Do(req)
 		if err != nil {
 			return 0, "", err
 		}

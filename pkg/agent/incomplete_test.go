@@ -19,8 +19,9 @@ import (
 )
 
 // TestIncomplete: of an image of which a clean-up deleted a part, publish and the site name that part.
-func TestIncomplete(t *testing.T) {
-	t.Parallel()
+func TestIncomplete(t *testing.T) { inWorld(t, testIncomplete) }
+
+func testIncomplete(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": newGate(t, embeddedRegistry(t))}, "hq")["hq"]
 	index := func(repo string) (arm string) {
 		entry := func(arch string) map[string]any {
@@ -53,8 +54,9 @@ func TestIncomplete(t *testing.T) {
 
 // TestPublish_PartMissing: if the registry has lost a part of an image, publish fails and asks for another
 // push.
-func TestPublish_PartMissing(t *testing.T) {
-	t.Parallel()
+func TestPublish_PartMissing(t *testing.T) { inWorld(t, testPublishPartMissing) }
+
+func testPublishPartMissing(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.lost = true
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
@@ -66,7 +68,7 @@ func TestPublish_PartMissing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := remote.Write(ref, img); err != nil {
+	if err := remote.Write(ref, img, via(t)); err != nil {
 		t.Fatal(err)
 	}
 	g.refuses(func(r *http.Request) bool {

@@ -9,19 +9,15 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -41,8 +37,6 @@ type issuing struct {
 	ca   string
 	life time.Duration
 	hq   *joined
-	// options changes those of all agents; nil: they stay.
-	options func(*Options)
 }
 
 // joined is a site of such a fabric.
@@ -51,36 +45,22 @@ type joined struct {
 	t    *testing.T
 	file string
 	stop func()
-	// options changes those of the agent; nil: they stay.
-	options func(*Options)
+	// options change those of the agent.
+	options []func(*Options)
 }
-
-// Each site has a loopback address of its own, since all use the same ports.
-var (
-	joinNet  = fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250))
-	joinHost atomic.Uint32
-)
 
 // allowedCheck is the address that the checks of rollouts may ask.
 const allowedCheck = "https://metrics.example.com"
 
-func nextHost() string { return fmt.Sprintf("%s.%d", joinNet, joinHost.Add(1)) }
-
 // newIssuing starts headquarters, as from nothing. Certificates are valid for life.
 func newIssuing(t *testing.T, life time.Duration) *issuing {
 	t.Helper()
-	return newIssuingWith(t, life, nil)
-}
-
-// newIssuingWith is newIssuing with other options for all agents.
-func newIssuingWith(t *testing.T, life time.Duration, options func(*Options)) *issuing {
-	t.Helper()
-	f := &issuing{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life, options: options}
+	f := &issuing{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life}
 	if err := identity.InitCA(f.ca, "example.com"); err != nil {
 		t.Fatal(err)
 	}
 	site := enroll.Site{Dir: t.TempDir(), DataDir: t.TempDir(), Group: "hq", Name: "hq-a", TrustDomain: "example.com",
-		Host: nextHost(), Registry: config.Registry{Type: "none"}, Authority: f.ca}
+		Host: newHost(t), Registry: config.Registry{Type: "none"}, Authority: f.ca}
 	if err := identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-a"}, identity.IssueOptions{OutDir: site.Dir, TTL: life}); err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +74,7 @@ func newIssuingWith(t *testing.T, life time.Duration, options func(*Options)) *i
 		t.Fatal(err)
 	}
 	f.limit(file)
-	f.hq = &joined{t: t, file: file, options: options}
+	f.hq = &joined{t: t, file: file}
 	f.hq.start()
 	return f
 }
@@ -123,29 +103,8 @@ func (s *joined) start() {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	opts := testOptions()
-	// Headquarters may have several members here: on a busy machine, quick elections would follow each other without end.
-	opts.Timeouts.Heartbeat, opts.Timeouts.Election, opts.Timeouts.Lease = time.Second/2, time.Second/2, time.Second/2
-	if s.options != nil {
-		s.options(&opts)
-	}
-	if s.Agent, err = New(cfg, opts); err != nil {
-		s.t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func(a *Agent) { done <- a.Run(ctx) }(s.Agent)
-	stopped := false
-	s.stop = func() {
-		if !stopped {
-			stopped = true
-			cancel()
-			if err := <-done; err != nil {
-				s.t.Error(err)
-			}
-		}
-	}
-	s.t.Cleanup(s.stop)
+	s.Agent = newAgent(s.t, cfg, s.options...)
+	s.stop = run(s.t, s.Agent)
 }
 
 // token makes a token, and returns how a site joins with it.
@@ -158,9 +117,9 @@ func (f *issuing) token(group, site string, valid time.Duration) *enroll.Enrollm
 			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid)})
 		return err
 	})
-	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(), Site: enroll.Site{
-		Dir: filepath.Join(f.t.TempDir(), "etc"), DataDir: f.t.TempDir(), Group: group, Name: site, Host: nextHost(),
-		Registry: config.Registry{Type: "none"}}}
+	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),
+		Dial: dialer(f.t), Site: enroll.Site{Dir: filepath.Join(f.t.TempDir(), "etc"),
+			DataDir: f.t.TempDir(), Group: group, Name: site, Host: newHost(f.t), Registry: config.Registry{Type: "none"}}}
 }
 
 // join lets a site join, and waits until it is attached.
@@ -170,7 +129,7 @@ func (f *issuing) join(group, site string) *joined {
 	if err != nil {
 		f.t.Fatalf("%s: %v", site, err)
 	}
-	s := &joined{t: f.t, file: file, options: f.options}
+	s := &joined{t: f.t, file: file}
 	s.start()
 	s.attached()
 	return s
@@ -188,8 +147,9 @@ func (s *joined) attached() {
 
 // TestJoin_ThroughTheTree: a city gets its certificate through its province, and a second site becomes a member of an
 // existing group.
-func TestJoin_ThroughTheTree(t *testing.T) {
-	t.Parallel()
+func TestJoin_ThroughTheTree(t *testing.T) { inWorld(t, testJoinThroughTheTree) }
+
+func testJoinThroughTheTree(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	sz := f.token("hq/gd/sz", "sz-a", time.Hour)
@@ -216,8 +176,9 @@ func TestJoin_ThroughTheTree(t *testing.T) {
 
 // TestJoin_Headquarters: a new member of headquarters lets the checks of rollouts ask the same addresses as the member
 // that admits it, since it may lead.
-func TestJoin_Headquarters(t *testing.T) {
-	t.Parallel()
+func TestJoin_Headquarters(t *testing.T) { inWorld(t, testJoinHeadquarters) }
+
+func testJoinHeadquarters(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	for group, want := range map[string]string{"hq": "checks: ['" + allowedCheck + "']", "hq/gd": "parents:"} {
 		file, err := f.token(group, "new", time.Hour).Enroll(t.Context())
@@ -232,8 +193,9 @@ func TestJoin_Headquarters(t *testing.T) {
 }
 
 // TestJoin_Refusals: a token is good for one site, once, and only at the right fabric.
-func TestJoin_Refusals(t *testing.T) {
-	t.Parallel()
+func TestJoin_Refusals(t *testing.T) { inWorld(t, testJoinRefusals) }
+
+func testJoinRefusals(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	good := f.token("hq/gd", "gd-a", time.Hour)
 	good.Addresses[0], _, _ = net.SplitHostPort(good.Addresses[0]) // the usual port
@@ -256,6 +218,7 @@ func TestJoin_Refusals(t *testing.T) {
 	foreign.Authorities = [][]byte{make([]byte, 32)}
 	taken := f.token("hq/gd", "gd-f", time.Hour)
 	taken.Site.Dir = good.Site.Dir
+	time.Sleep(time.Second)
 	for _, tt := range []struct {
 		name string
 		e    *enroll.Enrollment
@@ -289,12 +252,14 @@ func TestJoin_Refusals(t *testing.T) {
 }
 
 // TestJoin_BeforeTheAgentAnswers: it goes on trying, also to find out the address of its machine.
-func TestJoin_BeforeTheAgentAnswers(t *testing.T) {
-	t.Parallel()
+func TestJoin_BeforeTheAgentAnswers(t *testing.T) { inWorld(t, testJoinBeforeTheAgentAnswers) }
+
+func testJoinBeforeTheAgentAnswers(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var said error
-	e := &enroll.Enrollment{Addresses: []string{nextHost()}, Site: enroll.Site{Dir: t.TempDir(), Group: "hq/gd", Name: "gd-a"},
+	e := &enroll.Enrollment{Addresses: []string{newHost(t)}, Dial: dialer(t),
+		Site:    enroll.Site{Dir: t.TempDir(), Group: "hq/gd", Name: "gd-a"},
 		Waiting: func(err error) { said = err; cancel() }}
 	want := e.Addresses[0] + ":7400: connection refused"
 	if _, err := e.Enroll(ctx); said == nil || !errors.Is(err, enroll.ErrNoAnswer) || !strings.HasSuffix(said.Error(), want) {
@@ -309,8 +274,9 @@ func TestJoin_BeforeTheAgentAnswers(t *testing.T) {
 }
 
 // TestRenew: certificates renew themselves, also one that ended while its site was off.
-func TestRenew(t *testing.T) {
-	t.Parallel()
+func TestRenew(t *testing.T) { inWorld(t, testRenew) }
+
+func testRenew(t *testing.T) {
 	f := newIssuing(t, 8*time.Second)
 	gd := f.join("hq/gd", "gd-a")
 	sz := f.join("hq/gd/sz", "sz-a")
@@ -330,16 +296,19 @@ func TestRenew(t *testing.T) {
 }
 
 // revoke revokes the certificates of a site or user, or undoes that.
+// revoke revokes the certificates that were issued until now.
 func (f *issuing) revoke(req *adminv1.RevokeRequest) {
 	f.t.Helper()
+	time.Sleep(time.Second) // otherwise they are as old as the revocation
 	if _, err := (&admin.Server{Parts: f.hq.admin, Local: true}).Revoke(f.t.Context(), req); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
 // TestRevoke: open streams of a revoked site and user end, and neither gets in again with its old certificate.
-func TestRevoke(t *testing.T) {
-	t.Parallel()
+func TestRevoke(t *testing.T) { inWorld(t, testRevoke) }
+
+func testRevoke(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	dir := t.TempDir()
@@ -352,11 +321,7 @@ func TestRevoke(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, s := range []*joined{f.hq, gd} {
-		conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen, grpc.WithTransportCredentials(credentials.NewTLS(alice.ClientTLS(nil))))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
+		conn := dialGRPC(t, s.Config.Fabric.Listen, alice.ClientTLS(nil))
 		stream, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{Service: "live"})
 		if err == nil {
 			_, err = stream.Recv()
@@ -418,8 +383,9 @@ func TestRevoke(t *testing.T) {
 }
 
 // TestRotate: all sites change to a new authority by themselves, also one that was off, while they stay attached.
-func TestRotate(t *testing.T) {
-	t.Parallel()
+func TestRotate(t *testing.T) { inWorld(t, testRotate) }
+
+func testRotate(t *testing.T) {
 	f := newIssuing(t, time.Minute)
 	gd := f.join("hq/gd", "gd-a")
 	off := f.join("hq/hn", "hn-a")
@@ -460,8 +426,9 @@ func TestRotate(t *testing.T) {
 
 // TestRenew_JoinedUnseen: a site joined, and its group was turned off before it reported that. The group may need the
 // site for a majority, so the certificate is renewed although the group can't be asked.
-func TestRenew_JoinedUnseen(t *testing.T) {
-	t.Parallel()
+func TestRenew_JoinedUnseen(t *testing.T) { inWorld(t, testRenewJoinedUnseen) }
+
+func testRenewJoinedUnseen(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	hn := f.join("hq/hn", "hn-a")
 	waitFor(t, "headquarters knows the site", func() error {

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,11 +20,9 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -53,13 +48,9 @@ type gate struct {
 }
 
 func newGate(t *testing.T, direct string) *gate {
-	target, err := url.Parse(direct)
-	if err != nil {
-		t.Fatal(err)
-	}
 	g := &gate{}
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host }}
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := proxyTo(t, direct)
+	g.url = serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		g.mu.Lock()
 		refuse, again, cannot, lost := g.refuse, g.again, g.cannot, g.lost
 		g.mu.Unlock()
@@ -86,8 +77,6 @@ func newGate(t *testing.T, direct string) *gate {
 		}
 		proxy.ServeHTTP(w, r)
 	}))
-	t.Cleanup(s.Close)
-	g.url = s.URL
 	return g
 }
 
@@ -123,15 +112,15 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 	fabric := map[string]string{}
 	for i, group := range groups {
 		site, dir := fmt.Sprintf("s%d", i), t.TempDir()
-		fabric[group] = agenttest.FreeAddr()
-		raft, reg := agenttest.FreeAddr(), agenttest.FreeAddr()
+		fabric[group] = freeAddr(t)
+		raft, reg := freeAddr(t), freeAddr(t)
 		b := &strings.Builder{}
 		fmt.Fprintf(b, "site: %s\ngroup: %s\ndataDir: %s\nraft: {listen: %q, members: {%s: %q}}\n", site, group, filepath.Join(dir, "data"), raft, site, raft)
-		fmt.Fprintf(b, "fabric:\n  listen: %q\n  socket: %s\n", fabric[group], filepath.Join(dir, "s"))
+		fmt.Fprintf(b, "fabric:\n  listen: %q\n  socket: %s\n", fabric[group], socket(t))
 		if j := strings.LastIndexByte(group, '/'); j > 0 {
 			fmt.Fprintf(b, "  parents: [%q]\n", fabric[group[:j]])
 		}
-		fmt.Fprintf(b, "http: {listen: %q}\n", agenttest.FreeAddr())
+		fmt.Fprintf(b, "http: {listen: %q}\n", freeAddr(t))
 		if g := gates[group]; g != nil {
 			fmt.Fprintf(b, "registry: %s\n", cmp.Or(g.config, fmt.Sprintf("{type: oci, url: %q}", g.url)))
 			reg = strings.TrimPrefix(g.url, "http://")
@@ -139,49 +128,16 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 			fmt.Fprintf(b, "registry: {type: embedded, listen: %q%s}\n", reg, map[bool]string{true: ", gc: {interval: 200ms, grace: 3s}"}[group != "hq"])
 		}
 		b.WriteString(lines[group])
-		cfg, err := config.Parse("test.yaml", []byte(b.String()), func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
-		a, err := New(cfg, testOptions())
-		if err != nil {
-			t.Fatal(err)
-		}
+		a := newAgent(t, parseConfig(t, b.String()))
 		a.publisher.Webhooks.Accept(time.Now()) // as if each registry sent notifications
-		ctx, cancel := context.WithCancel(context.Background())
-		done := make(chan error, 1)
-		go func() { done <- a.Run(ctx) }()
-		t.Cleanup(func() {
-			cancel()
-			if err := <-done; err != nil {
-				t.Errorf("%s: %v", site, err)
-			}
-		})
+		run(t, a)
 		out[group] = &live{Agent: a, t: t, reg: reg}
 	}
 	for _, group := range groups {
-		waitFor(t, group+" has a catalog", func() error {
-			if out[group].Node.Catalog().Position().GetEpoch() == "" {
-				return fmt.Errorf("none")
-			}
-			return nil
-		})
+		until(t, group+" has a catalog", func() bool { return out[group].Node.Catalog().Position().GetEpoch() != "" })
 	}
+	time.Sleep(time.Second) // for the first reports and rosters
 	return out
-}
-
-func waitFor(t testing.TB, what string, check func() error) {
-	t.Helper()
-	for end := time.Now().Add(3 * time.Minute); ; {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			t.Fatalf("%s: %v", what, err)
-		}
-		<-time.After(20 * time.Millisecond)
-	}
 }
 
 // push pushes a new image to this site's registry, and returns its digest.
@@ -195,7 +151,7 @@ func (l *live) push(ref string) string {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	if err := remote.Write(r, img); err != nil {
+	if err := remote.Write(r, img, via(l.t)); err != nil {
 		l.t.Fatal(err)
 	}
 	d, err := img.Digest()

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"crypto/tls"
 	"io"
 	"strings"
 	"testing"
@@ -10,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
@@ -31,12 +29,7 @@ func (s *secured) bearer() *grpc.ClientConn {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen, grpc.WithTransportCredentials(credentials.NewTLS(conf)))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { _ = conn.Close() })
-	return conn
+	return dialGRPC(s.t, s.Config.Fabric.Listen, conf)
 }
 
 func withToken(ctx context.Context, token string) context.Context {
@@ -44,9 +37,10 @@ func withToken(ctx context.Context, token string) context.Context {
 }
 
 // TestLogins: a valid token opens the admin service to a person, and nothing else. Without one, nothing is answered.
-func TestLogins(t *testing.T) {
-	t.Parallel()
-	issuer := logintest.New(t)
+func TestLogins(t *testing.T) { inWorld(t, testLogins) }
+
+func testLogins(t *testing.T) {
+	issuer := logintest.NewAt(t, listen(t))
 	issuer.Person(time.Hour, "carol@example.com", "release")
 	s := runSecured(t, func(c *config.Config) { c.OIDC = config.OIDC{Issuer: issuer.URL, ClientID: logintest.ClientID} })
 	conn := s.bearer()
@@ -93,13 +87,14 @@ func TestLogins(t *testing.T) {
 }
 
 // TestLogins_Strict: the port needs a certificate from everybody who does not log in, and from everybody if nobody can.
-func TestLogins_Strict(t *testing.T) {
-	t.Parallel()
-	issuer := logintest.New(t)
+func TestLogins_Strict(t *testing.T) { inWorld(t, testLoginsStrict) }
+
+func testLoginsStrict(t *testing.T) {
+	issuer := logintest.NewAt(t, listen(t))
 	open := runSecured(t, func(c *config.Config) { c.OIDC = config.OIDC{Issuer: issuer.URL, ClientID: logintest.ClientID} })
 	closed := runSecured(t)
 	for _, s := range []*secured{open, closed} {
-		conn, err := tls.Dial("tcp", s.Config.Fabric.Listen, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+		conn, err := dialTLS(t, s.Config.Fabric.Listen, "h2")
 		if err == nil {
 			_, err = io.ReadAll(conn)
 			_ = conn.Close()
@@ -112,10 +107,10 @@ func TestLogins_Strict(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), identity.ErrNoLogin.Error()) {
 		t.Errorf("an agent without oidc: %v", err)
 	}
-	silent, err := tls.Dial("tcp", open.Config.Fabric.Listen, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{login.Protocol}})
+	silent, err := dialTLS(t, open.Config.Fabric.Listen, login.Protocol)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	expectEnd(t, silent)
+	expectEnd(t, "a silent login", silent)
 }

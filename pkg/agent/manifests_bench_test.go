@@ -69,7 +69,7 @@ func (l *live) putIndex(ref string, n, size int) (digest string, total int) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	if err := remote.Put(r.Tag(at(ref).Tag), rawIndex(content)); err != nil {
+	if err := remote.Put(r.Tag(at(ref).Tag), rawIndex(content), via(l.t)); err != nil {
 		l.t.Fatal(err)
 	}
 	return registry.DigestOf(content), total + len(content)

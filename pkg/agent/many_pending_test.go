@@ -33,8 +33,9 @@ func (l *live) reportsAt(ref, site, state string) {
 }
 
 // TestManyPending: headquarters knows each ref of a site that lacks more than it lists, and how many they are.
-func TestManyPending(t *testing.T) {
-	t.Parallel()
+func TestManyPending(t *testing.T) { inWorld(t, testManyPending) }
+
+func testManyPending(t *testing.T) {
 	const many = 210
 	gates := map[string]*gate{"hq/gd": newGate(t, embeddedRegistry(t))}
 	sites := runTreeWith(t, gates, map[string]string{"hq/gd": "mode: shadow\n"}, "hq", "hq/gd")
@@ -81,8 +82,9 @@ func TestManyPending(t *testing.T) {
 
 // TestAccepted_NewRecord: a difference is accepted for one record. A command that waits for the next one does
 // not end because of it.
-func TestAccepted_NewRecord(t *testing.T) {
-	t.Parallel()
+func TestAccepted_NewRecord(t *testing.T) { inWorld(t, testAcceptedNewRecord) }
+
+func testAcceptedNewRecord(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	hq.push("app/web:1")
 	hq.reportsAt("app/web:1", "s0", "delivered")

@@ -20,8 +20,9 @@ import (
 
 // TestMarker_DistributionCollects: the garbage collection of the distribution registry fails as a whole at a repository
 // without blobs, so the marker has one.
-func TestMarker_DistributionCollects(t *testing.T) {
-	t.Parallel()
+func TestMarker_DistributionCollects(t *testing.T) { inWorld(t, testMarkerDistributionCollects) }
+
+func testMarkerDistributionCollects(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	waitFor(t, "the registry has a marker", func() error {
 		_, err := hq.Registry.Resolve(t.Context(), local.MarkerRepository, history.MarkerTag(hq.Config.Site))
@@ -39,19 +40,20 @@ func TestMarker_DistributionCollects(t *testing.T) {
 
 // TestMarker_EarlierForm: the marker of an earlier version is no loss. It becomes an ordinary image, whose counter an
 // earlier version still finds.
-func TestMarker_EarlierForm(t *testing.T) {
-	t.Parallel()
+func TestMarker_EarlierForm(t *testing.T) { inWorld(t, testMarkerEarlierForm) }
+
+func testMarkerEarlierForm(t *testing.T) {
 	m := newMaster(t, embeddedRegistry(t), "")
 	m.start().ready()
 	m.hasMarker()
 	m.stop()
 	tag := history.MarkerTag(m.cfg.Site)
-	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://") + "/" + local.MarkerRepository + ":" + tag)
+	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+local.MarkerRepository+":"+tag, name.Insecure)
 	if err != nil {
 		t.Fatal(err)
 	}
 	read := func() (img v1.Image, counter string) {
-		img, err := remote.Image(ref)
+		img, err := remote.Image(ref, via(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,11 +64,7 @@ func TestMarker_EarlierForm(t *testing.T) {
 		return img, manifest.Annotations["io.fanout.counter"]
 	}
 	_, counter := read()
-	client, err := registry.New(registry.Config{URL: m.cfg.Registry.URL})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.CloseIdle()
+	client := registryClient(t, registry.Config{URL: m.cfg.Registry.URL})
 	empty := registry.DigestOf([]byte("{}"))
 	if _, err := client.PushBlob(t.Context(), local.MarkerRepository, empty, history.InMemory("{}")); err != nil {
 		t.Fatal(err)

@@ -3,9 +3,7 @@ package agent
 import (
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"net/http/httputil"
-	"net/url"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -24,8 +22,9 @@ import (
 
 // TestMarker_FirstPushAfterALoss: the notification of a push is what has the agent notice that the registry was wiped. The
 // push is published; the version before it is not put over it.
-func TestMarker_FirstPushAfterALoss(t *testing.T) {
-	t.Parallel()
+func TestMarker_FirstPushAfterALoss(t *testing.T) { inWorld(t, testMarkerFirstPushAfterALoss) }
+
+func testMarkerFirstPushAfterALoss(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": newGate(t, embeddedRegistry(t))}, "hq")["hq"]
 	old := hq.push("app/web:1")
 	shows := func(digest string) func() error {
@@ -60,7 +59,7 @@ func TestMarker_FirstPushAfterALoss(t *testing.T) {
 	if err := hq.Registry.DeleteTag(t.Context(), local.MarkerRepository, history.MarkerTag(hq.Config.Site)); err != nil {
 		t.Fatal(err)
 	}
-	if err := remote.Write(ref, img); err != nil {
+	if err := remote.Write(ref, img, via(t)); err != nil {
 		t.Fatal(err)
 	}
 	hq.notice(t.Context(), registry.Event{
@@ -79,7 +78,10 @@ func TestMarker_FirstPushAfterALoss(t *testing.T) {
 // TestMarker_PushUnderTheDeliveryAfterALoss: a registry of headquarters was wiped, and a client pushes just
 // before the agent restores the tag. The push is published.
 func TestMarker_PushUnderTheDeliveryAfterALoss(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testMarkerPushUnderTheDeliveryAfterALoss)
+}
+
+func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
 	s := newSwitchable(t, before)
 	g := newGate(t, s.url)
@@ -98,7 +100,10 @@ func TestMarker_PushUnderTheDeliveryAfterALoss(t *testing.T) {
 	m.hasMarker()
 
 	var second atomic.Value
-	once := sync.OnceFunc(func() { second.Store(push(after, "second")) })
+	once := sync.OnceFunc(func() {
+		time.Sleep(time.Second) // the push is later than the loss
+		second.Store(push(after, "second"))
+	})
 	g.refuses(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && r.URL.Path == "/v2/app/web/manifests/1" {
 			once()
@@ -119,29 +124,17 @@ func TestMarker_PushUnderTheDeliveryAfterALoss(t *testing.T) {
 // switchable serves one registry after another at one address.
 type switchable struct {
 	url   string
-	serve atomic.Pointer[url.URL]
+	serve atomic.Pointer[httputil.ReverseProxy]
 }
 
 func newSwitchable(t testing.TB, first *counting) *switchable {
 	s := &switchable{}
 	s.use(t, first)
-	server := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(s.serve.Load())
-		r.Out.Host = r.In.Host
-	}})
-	t.Cleanup(server.Close)
-	s.url = server.URL
+	s.url = serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve.Load().ServeHTTP(w, r) }))
 	return s
 }
 
-func (s *switchable) use(t testing.TB, c *counting) {
-	t.Helper()
-	u, err := url.Parse(c.direct)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.serve.Store(u)
-}
+func (s *switchable) use(t testing.TB, c *counting) { s.serve.Store(proxyTo(t, c.direct)) }
 
 // TestMarker_PushesBeforeALossIsNoticed: a registry is wiped or restored from a backup, and a user pushes
 // to it before the agent has noticed. A reported push is published; one that was not reported is listed as
@@ -149,8 +142,7 @@ func (s *switchable) use(t testing.TB, c *counting) {
 func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 	t.Parallel()
 	for _, restored := range []bool{false, true} {
-		t.Run(fmt.Sprintf("restored=%t", restored), func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, fmt.Sprintf("restored=%t", restored), func(t *testing.T) {
 			before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
 			s := newSwitchable(t, before)
 			m := newMaster(t, s.url, "")

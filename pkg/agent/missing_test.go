@@ -13,8 +13,9 @@ import (
 
 // TestMissing: a registry creates no repositories on a push. why, tree and doctor name all missing
 // repositories at once, with the same words. A delivery uses a new repository without delay.
-func TestMissing(t *testing.T) {
-	t.Parallel()
+func TestMissing(t *testing.T) { inWorld(t, testMissing) }
+
+func testMissing(t *testing.T) {
 	var mu sync.Mutex
 	var made []string
 	create := func(repos ...string) { mu.Lock(); defer mu.Unlock(); made = append(made, repos...) }

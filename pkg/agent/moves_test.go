@@ -15,8 +15,9 @@ import (
 
 // TestStaged_TogetherOrNotAtAll: the tags of a rollout move together. If the registry refuses one of them,
 // the other is moved back.
-func TestStaged_TogetherOrNotAtAll(t *testing.T) {
-	t.Parallel()
+func TestStaged_TogetherOrNotAtAll(t *testing.T) { inWorld(t, testStagedTogetherOrNotAtAll) }
+
+func testStagedTogetherOrNotAtAll(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -84,8 +85,9 @@ func TestStaged_TogetherOrNotAtAll(t *testing.T) {
 
 // TestStaged_AfterATakeover: a site gets the release of a rollout only once it can also show the ref that a later
 // rollout has taken over from it.
-func TestStaged_AfterATakeover(t *testing.T) {
-	t.Parallel()
+func TestStaged_AfterATakeover(t *testing.T) { inWorld(t, testStagedAfterATakeover) }
+
+func testStagedAfterATakeover(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -138,8 +140,9 @@ func TestStaged_AfterATakeover(t *testing.T) {
 // TestRollback_NewTagsTogether: a rollback deletes new tags together. If the registry refuses to delete
 // one, the others are restored. If it can't delete single tags at all, only that tag stays, and the group
 // fails with this reason.
-func TestRollback_NewTagsTogether(t *testing.T) {
-	t.Parallel()
+func TestRollback_NewTagsTogether(t *testing.T) { inWorld(t, testRollbackNewTagsTogether) }
+
+func testRollbackNewTagsTogether(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]

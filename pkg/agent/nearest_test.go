@@ -32,8 +32,9 @@ func (s *sent[T]) Send(m *T) error {
 
 // TestOtherKinds: a user gives a group instead of a site, a site instead of a ref, or both in the wrong
 // order. The error has the right command. The error for an unknown name lists similar names.
-func TestOtherKinds(t *testing.T) {
-	t.Parallel()
+func TestOtherKinds(t *testing.T) { inWorld(t, testOtherKinds) }
+
+func testOtherKinds(t *testing.T) {
 	hq := runTree(t, nil, "hq", "hq/gd")["hq"]
 	hq.push("team/app:1.0")
 	waitFor(t, "headquarters knows the ref and the province", func() error {

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
@@ -19,8 +18,7 @@ import (
 func TestNotifications_Restart(t *testing.T) {
 	t.Parallel()
 	for _, archived := range []bool{false, true} {
-		t.Run(fmt.Sprintf("archived %v", archived), func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, fmt.Sprintf("archived %v", archived), func(t *testing.T) {
 			testNotificationsRestart(t, archived)
 		})
 	}
@@ -29,7 +27,7 @@ func TestNotifications_Restart(t *testing.T) {
 func testNotificationsRestart(t *testing.T, archived bool) {
 	var mu sync.Mutex
 	accepts, refused, sent := false, map[string]string{}, map[string]string{} // IDs of the steps of r1
-	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	hook := serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var e struct {
 			ID   string
 			Data struct{ Rollout, Text string }
@@ -49,11 +47,10 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 			into[e.Data.Text] = e.ID
 		}
 	}))
-	t.Cleanup(hook.Close)
 	direct := embeddedRegistry(t)
 	newCounting(t, direct).put(t, "app/web", "1", note("web"))
 	m := newMaster(t, direct, "")
-	m.cfg.Notify = []config.Notify{{URL: hook.URL}}
+	m.cfg.Notify = []config.Notify{{URL: hook}}
 	m.start().ready()
 	hq := &live{Agent: m.Agent, t: t}
 	digest := "sha256:" + strings.Repeat("a", 64)

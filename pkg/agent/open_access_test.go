@@ -14,8 +14,9 @@ import (
 )
 
 // TestOpenAccess: while doctor warns that everybody with a user certificate may do everything, the tree says since when.
-func TestOpenAccess(t *testing.T) {
-	t.Parallel()
+func TestOpenAccess(t *testing.T) { inWorld(t, testOpenAccess) }
+
+func testOpenAccess(t *testing.T) {
 	s := runSecuredAs(t, identity.ID{Group: "hq", Site: "hq-a"})
 	check := func(when string, since time.Time) {
 		t.Helper()

@@ -31,8 +31,9 @@ func (l *live) sum(name, value string) (sum int64) {
 
 // TestPassing_LayerLargerThanSpools: a layer of three times the size of the spools reaches every site. It
 // crosses each link once.
-func TestPassing_LayerLargerThanSpools(t *testing.T) {
-	t.Parallel()
+func TestPassing_LayerLargerThanSpools(t *testing.T) { inWorld(t, testPassingLayerLargerThanSpools) }
+
+func testPassingLayerLargerThanSpools(t *testing.T) {
 	gates := map[string]*gate{}
 	for _, group := range []string{"hq/gd", "hq/gd/sz"} {
 		gates[group] = newGate(t, embeddedRegistry(t))
@@ -59,7 +60,10 @@ func TestPassing_LayerLargerThanSpools(t *testing.T) {
 // TestPassing_ContinuesWhereTheRegistryIs: a registry refuses the rest of a layer that is larger than the
 // spool. When it accepts data again, the upload resumes, and what it has is not fetched again.
 func TestPassing_ContinuesWhereTheRegistryIs(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testPassingContinuesWhereTheRegistryIs)
+}
+
+func testPassingContinuesWhereTheRegistryIs(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\nlimits: {spool: 4MiB}", g.url)
 	var parts atomic.Int64

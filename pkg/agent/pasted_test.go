@@ -5,35 +5,29 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 )
 
 // TestPastedNames: refs and groups are understood as people copy them from elsewhere, in every request. An exact name
 // wins, and if several are meant, the error lists them.
-func TestPastedNames(t *testing.T) {
-	t.Parallel()
-	addr := agenttest.FreeAddr()
+func TestPastedNames(t *testing.T) { inWorld(t, testPastedNames) }
+
+func testPastedNames(t *testing.T) {
+	addr := freeAddr(t)
 	city := &gate{url: "http://" + addr, config: fmt.Sprintf(`{type: embedded, listen: %q, names: [{match: "team/**", as: "mirror/**"}]}`, addr)}
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": city}, "hq", "hq/gd", "hq/gd/sz")
 	hq := tree["hq"]
 	first := hq.push("team/app:1.0")
+	time.Sleep(time.Second)
 	hq.push("team/app:2.0")
 	hq.push("web/app:1")
 	hq.push("quay.io/tool:1") // a project with a dot in its name
 	hq.push("tool:1")
-	conn, err := grpc.NewClient("unix:"+hq.Config.Fabric.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	client := adminv1.NewAdminServiceClient(conn)
+	client := adminv1.NewAdminServiceClient(dialGRPC(t, hq.Config.Fabric.Socket, nil))
 	images := func() (out []string) {
 		stream, err := client.Images(t.Context(), &adminv1.ImagesRequest{})
 		for err == nil {

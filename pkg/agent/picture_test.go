@@ -18,8 +18,9 @@ import (
 
 // TestTree_WorstAndLag: a group reports its own state, and the worst state below it with its place. The lag
 // is the age of the oldest revision that a site lacks, not the time since its last report.
-func TestTree_WorstAndLag(t *testing.T) {
-	t.Parallel()
+func TestTree_WorstAndLag(t *testing.T) { inWorld(t, testTreeWorstAndLag) }
+
+func testTreeWorstAndLag(t *testing.T) {
 	oci := runTree(t, nil, "hq")["hq"] // the registry of the province
 	g := newGate(t, "http://"+oci.reg)
 	g.refuses(func(r *http.Request) bool {
@@ -83,8 +84,9 @@ func TestTree_WorstAndLag(t *testing.T) {
 }
 
 // TestTree_RateOfNothing: the rate is an average over some seconds, but 0 as soon as no transfer is active.
-func TestTree_RateOfNothing(t *testing.T) {
-	t.Parallel()
+func TestTree_RateOfNothing(t *testing.T) { inWorld(t, testTreeRateOfNothing) }
+
+func testTreeRateOfNothing(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.push("app/web:1")
@@ -117,8 +119,9 @@ func TestTree_RateOfNothing(t *testing.T) {
 
 // TestTree_MemberAway: a group has the state of its worst site. Whether its root answers is a separate
 // field.
-func TestTree_MemberAway(t *testing.T) {
-	t.Parallel()
+func TestTree_MemberAway(t *testing.T) { inWorld(t, testTreeMemberAway) }
+
+func testTreeMemberAway(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	for _, c := range []struct {
 		g       *treev1.GroupHealth
@@ -139,8 +142,9 @@ func TestTree_MemberAway(t *testing.T) {
 
 // TestTree_LagOfTheUnheard: the lag of a site that has not reported yet is unknown. A site that reports an
 // empty catalog lacks everything.
-func TestTree_LagOfTheUnheard(t *testing.T) {
-	t.Parallel()
+func TestTree_LagOfTheUnheard(t *testing.T) { inWorld(t, testTreeLagOfTheUnheard) }
+
+func testTreeLagOfTheUnheard(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	hq.push("app/web:1")
 	var head uint64
@@ -174,8 +178,9 @@ func TestTree_LagOfTheUnheard(t *testing.T) {
 
 // TestWhere_SinceIsNotBeforeThePush: an unreachable site waits for a ref since the push, or since its last
 // contact if that was later.
-func TestWhere_SinceIsNotBeforeThePush(t *testing.T) {
-	t.Parallel()
+func TestWhere_SinceIsNotBeforeThePush(t *testing.T) { inWorld(t, testWhereSinceIsNotBeforeThePush) }
+
+func testWhereSinceIsNotBeforeThePush(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	ref := at("app/web:1")
 	hq.push(ref.String())

@@ -12,8 +12,9 @@ import (
 
 // TestProjects: a project that a Harbor lacks is created as at headquarters, also if a group between them has another
 // registry, or as registry.projects says.
-func TestProjects(t *testing.T) {
-	t.Parallel()
+func TestProjects(t *testing.T) { inWorld(t, testProjects) }
+
+func testProjects(t *testing.T) {
 	hq, top, _ := serveHarbor(t)
 	gd, same, _ := serveHarbor(t)
 	hn, other, _ := serveHarbor(t)

@@ -20,8 +20,9 @@ import (
 
 // TestRollout_NewTag: the advice after a refused rollback never names the image of the rollout itself, which headquarters
 // shows since its push. It names the tags that can be removed, but not those of other products.
-func TestRollout_NewTag(t *testing.T) {
-	t.Parallel()
+func TestRollout_NewTag(t *testing.T) { inWorld(t, testRolloutNewTag) }
+
+func testRolloutNewTag(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -45,8 +46,9 @@ func TestRollout_NewTag(t *testing.T) {
 
 // TestPromote_Fix: after a rollback of several images, a promotion with a fixed one asks nothing about the others, also if all groups
 // have the fixed one already. A policy accepts it.
-func TestPromote_Fix(t *testing.T) {
-	t.Parallel()
+func TestPromote_Fix(t *testing.T) { inWorld(t, testPromoteFix) }
+
+func testPromoteFix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -85,8 +87,9 @@ func TestPromote_Fix(t *testing.T) {
 
 // TestPromote_Versions: before a rollout, its images are described as they name themselves, and it is said if they are
 // older than what is shown.
-func TestPromote_Versions(t *testing.T) {
-	t.Parallel()
+func TestPromote_Versions(t *testing.T) { inWorld(t, testPromoteVersions) }
+
+func testPromoteVersions(t *testing.T) {
 	hq := newReleasing(t)
 	day := time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
 	old := hq.built("app/web:1.9.3", "1.9.3", day.AddDate(0, 0, 9)) // a fix of an old version, built later
@@ -120,8 +123,9 @@ func TestPromote_Versions(t *testing.T) {
 
 // TestPromote_RefusedByGate: an image that a gate refused is not promoted again by accident: a dry run warns, and why
 // advises to push a fixed one, also for groups that the rollout did not reach.
-func TestPromote_RefusedByGate(t *testing.T) {
-	t.Parallel()
+func TestPromote_RefusedByGate(t *testing.T) { inWorld(t, testPromoteRefusedByGate) }
+
+func testPromoteRefusedByGate(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := tree["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
@@ -161,8 +165,9 @@ func TestPromote_RefusedByGate(t *testing.T) {
 
 // TestPromote_RolledBack: nobody is told to promote an image that was rolled back: not while the registry of headquarters hangs,
 // not by where, and not after an undo. A success in a lab changes nothing.
-func TestPromote_RolledBack(t *testing.T) {
-	t.Parallel()
+func TestPromote_RolledBack(t *testing.T) { inWorld(t, testPromoteRolledBack) }
+
+func testPromoteRolledBack(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/lab")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -205,8 +210,9 @@ func TestPromote_RolledBack(t *testing.T) {
 // TestPromote_Unchanged: what all groups show already stays free, so another product with the same image can be promoted at the
 // same time, and each can be rolled back. A promotion that changes nothing starts nothing: another rollout would take the way
 // back from the first one.
-func TestPromote_Unchanged(t *testing.T) {
-	t.Parallel()
+func TestPromote_Unchanged(t *testing.T) { inWorld(t, testPromoteUnchanged) }
+
+func testPromoteUnchanged(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -250,8 +256,9 @@ func TestPromote_Unchanged(t *testing.T) {
 
 // TestPromote_VersionsWithoutLabels: images that don't name their version are known by the tags from which they were
 // promoted, also what a tag such as live shows now.
-func TestPromote_VersionsWithoutLabels(t *testing.T) {
-	t.Parallel()
+func TestPromote_VersionsWithoutLabels(t *testing.T) { inWorld(t, testPromoteVersionsWithoutLabels) }
+
+func testPromoteVersionsWithoutLabels(t *testing.T) {
 	hq := newReleasing(t)
 	for _, tag := range []string{"2.4.0", "2.4.1"} {
 		hq.push("app/web:" + tag)

@@ -22,15 +22,13 @@ import (
 // TestProxyCacheIsNotRead: Harbor downloads an image from upstream when a client reads a tag in a
 // proxy-cache project. So the agent reads no tag there: not for a delivery or a sweep, and not when
 // headquarters' registry reports what a user has pulled.
-func TestProxyCacheIsNotRead(t *testing.T) {
+func TestProxyCacheIsNotRead(t *testing.T) { inWorld(t, testProxyCacheIsNotRead) }
+
+func testProxyCacheIsNotRead(t *testing.T) {
 	atSite, siteGate, _ := serveHarbor(t)
 	atSite.SetProject("cache", harbortest.Project{Proxy: true})
 	atHQ, hqGate, _ := serveHarbor(t)
-	c, err := registry.New(registry.Config{Type: registry.TypeHarbor, URL: hqGate.url, Username: atHQ.Username(), Password: func() (string, error) { return atHQ.Password(), nil }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.CloseIdle)
+	c := registryClient(t, registry.Config{Type: registry.TypeHarbor, URL: hqGate.url, Username: atHQ.Username(), Password: func() (string, error) { return atHQ.Password(), nil }})
 	registrytest.Push(t, c, "upstream/app", "1", registrytest.NewImage(1))
 	atHQ.SetProject("upstream", harbortest.Project{Proxy: true})
 	sites := runTree(t, map[string]*gate{"hq": hqGate, "hq/gd": siteGate}, "hq", "hq/gd")

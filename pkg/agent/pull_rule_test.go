@@ -9,7 +9,9 @@ import (
 
 // TestVulnerableImageIsReplaced: a Harbor project forbids to pull vulnerable images, so the agent can't
 // read what a tag shows. The site still gets the next version, and a deletion.
-func TestVulnerableImageIsReplaced(t *testing.T) {
+func TestVulnerableImageIsReplaced(t *testing.T) { inWorld(t, testVulnerableImageIsReplaced) }
+
+func testVulnerableImageIsReplaced(t *testing.T) {
 	h := newHarborTree(t)
 	const ref = "team/app:1"
 	shows := func(digest string) {

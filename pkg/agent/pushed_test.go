@@ -23,8 +23,9 @@ import (
 
 // TestWhere_FindsPush: beside a registry that sends no notifications, where and why find a push long before the next sweep.
 // If there is no push, the error says so, and names what publishes older images.
-func TestWhere_FindsPush(t *testing.T) {
-	t.Parallel()
+func TestWhere_FindsPush(t *testing.T) { inWorld(t, testWhereFindsPush) }
+
+func testWhereFindsPush(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	c.put(t, "app/old", "1", note("old"))
 	m := newMaster(t, c.direct, "")
@@ -67,8 +68,9 @@ func TestWhere_FindsPush(t *testing.T) {
 
 // TestWhere_NotPublishedYet: the registry has a push, and its agent is busy with it. where and why say so, also for a group.
 // Once the push is published, they find it.
-func TestWhere_NotPublishedYet(t *testing.T) {
-	t.Parallel()
+func TestWhere_NotPublishedYet(t *testing.T) { inWorld(t, testWhereNotPublishedYet) }
+
+func testWhereNotPublishedYet(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
@@ -125,8 +127,9 @@ func (s *imageStream) Send(x *adminv1.ImagesResponse) error {
 
 // TestImages_FindsPushes: beside a registry that sends no notifications, the list of a repository has all pushes, also those
 // that moved a tag. After that, a digest is known, too. why does not take the old image for the newest.
-func TestImages_FindsPushes(t *testing.T) {
-	t.Parallel()
+func TestImages_FindsPushes(t *testing.T) { inWorld(t, testImagesFindsPushes) }
+
+func testImagesFindsPushes(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	c.put(t, "app/new", "0", note("old"))
 	m := newMaster(t, c.direct, "")
@@ -161,8 +164,9 @@ func TestImages_FindsPushes(t *testing.T) {
 }
 
 // TestImages_Held: an image that waits for its wave is in the list of a group that has none yet, with its digest.
-func TestImages_Held(t *testing.T) {
-	t.Parallel()
+func TestImages_Held(t *testing.T) { inWorld(t, testImagesHeld) }
+
+func testImagesHeld(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.stage("prod/**")

@@ -13,9 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -64,7 +61,8 @@ func (r reader) do(method, path, origin string) (int, string) {
 	return resp.StatusCode, string(body)
 }
 
-// TestReaders: where people log in to the page, each one sees and does there what their roles allow.
+// TestReaders: where people log in to the page, each one sees and does there what their roles allow. It uses
+// real sockets, because the log of calls names the user of the agent's socket.
 func TestReaders(t *testing.T) {
 	t.Parallel()
 	issuer := logintest.New(t)
@@ -72,18 +70,14 @@ func TestReaders(t *testing.T) {
 		c.OIDC = config.OIDC{Issuer: issuer.URL, ClientID: logintest.ClientID}
 	})
 	surface.CheckGrid(t, maps.Keys(s.routes()))
-	socket, err := grpc.NewClient("unix:"+s.Config.Fabric.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = socket.Close() })
+	conn := dialGRPC(t, s.Config.Fabric.Socket, nil)
 	roles := &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
 		{Role: "approver", Teams: []string{"release"}},
 		{Role: "viewer", Users: []string{"oidc:dan@example.com"}, Groups: []string{"hq/gd/**"}},
 		{Role: "viewer", Users: []string{"oidc:eve@example.com"}},
 	}}
 	waitFor(t, "roles apply", func() error { // refused until the new root knows the version of each member
-		_, err := adminv1.NewAdminServiceClient(socket).SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: roles})
+		_, err := adminv1.NewAdminServiceClient(conn).SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: roles})
 		return err
 	})
 	as := func(life time.Duration, email string, teams ...string) reader {

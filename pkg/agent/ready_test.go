@@ -31,8 +31,9 @@ func checkNamed(list []*adminv1.Check, name string) *adminv1.Check {
 // TestPreflight_AsksTheSites: a preflight asks every site of a rollout, also in groups further below,
 // whether its registry responds and has free space. Earlier reports don't count, since the registry may
 // have failed since then.
-func TestPreflight_AsksTheSites(t *testing.T) {
-	t.Parallel()
+func TestPreflight_AsksTheSites(t *testing.T) { inWorld(t, testPreflightAsksTheSites) }
+
+func testPreflightAsksTheSites(t *testing.T) {
 	szReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": szReg}, "hq", "hq/gd", "hq/gd/sz")
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
@@ -95,8 +96,9 @@ func TestPreflight_AsksTheSites(t *testing.T) {
 
 // TestReadiness_Room: if the disk has too little free space for the content, the check names a fix. A blob
 // may be larger than the spool.
-func TestReadiness_Room(t *testing.T) {
-	t.Parallel()
+func TestReadiness_Room(t *testing.T) { inWorld(t, testReadinessRoom) }
+
+func testReadinessRoom(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	_, limit := hq.Store.Spool().Usage()
 	r := hq.doctor.Readiness(t.Context(), []*adminv1.Need{{Repository: "app/web", Bytes: limit + 2, Largest: limit + 1}})
@@ -119,14 +121,15 @@ func TestReadiness_Room(t *testing.T) {
 
 // TestReady_CertificateEnded: an agent whose certificate has ended is not ready and reports the reason,
 // even if old connections still work.
-func TestReady_CertificateEnded(t *testing.T) {
-	t.Parallel()
+func TestReady_CertificateEnded(t *testing.T) { inWorld(t, testReadyCertificateEnded) }
+
+func testReadyCertificateEnded(t *testing.T) {
 	ca := t.TempDir()
 	if err := identity.InitCA(ca, "example.com"); err != nil {
 		t.Fatal(err)
 	}
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
-	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + agenttest.ClosedAddr(t)}}, "hq")["hq"]
+	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
 	site := local.New(hq.Config, "test", hq.Logger, nil)
 	site.Node, site.Identity = hq.Node, src
 	says := func() string { return join(site, Options{}).checks()["certificate"] }

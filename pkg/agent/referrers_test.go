@@ -48,8 +48,9 @@ func (l *live) lists(repo, subject string, referrers ...string) {
 
 // TestBadReferrer: a signature that can't be carried keeps neither the image nor good signatures away, whether it was
 // made before or after the image was published, and is reported as one that is not published.
-func TestBadReferrer(t *testing.T) {
-	t.Parallel()
+func TestBadReferrer(t *testing.T) { inWorld(t, testBadReferrer) }
+
+func testBadReferrer(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const repo = "app/signed"
@@ -82,8 +83,9 @@ func TestBadReferrer(t *testing.T) {
 
 // TestBadReferrer_InTheCatalog: a signature with a wrong size that an earlier version published keeps neither the image
 // nor good signatures from a site, whether the image has the layer too or not.
-func TestBadReferrer_InTheCatalog(t *testing.T) {
-	t.Parallel()
+func TestBadReferrer_InTheCatalog(t *testing.T) { inWorld(t, testBadReferrerInTheCatalog) }
+
+func testBadReferrerInTheCatalog(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const repo = "app/signed"
@@ -107,8 +109,9 @@ func TestBadReferrer_InTheCatalog(t *testing.T) {
 
 // TestReferrers_AfterPromotion: an image was promoted into another repository, and its first tag has a newer one since. A
 // signature that is made in the first repository follows all the same, also after a hundred newer rollouts.
-func TestReferrers_AfterPromotion(t *testing.T) {
-	t.Parallel()
+func TestReferrers_AfterPromotion(t *testing.T) { inWorld(t, testReferrersAfterPromotion) }
+
+func testReferrersAfterPromotion(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	img := hq.putArtifact("stage/app", "1", nil, right([]byte("an image")))
@@ -139,8 +142,9 @@ func TestReferrers_AfterPromotion(t *testing.T) {
 }
 
 // TestManyReferrers: the number of requests to a registry grows with the number of referrers, and not faster.
-func TestManyReferrers(t *testing.T) {
-	t.Parallel()
+func TestManyReferrers(t *testing.T) { inWorld(t, testManyReferrers) }
+
+func testManyReferrers(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": newGate(t, c.url)}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -166,8 +170,9 @@ func TestManyReferrers(t *testing.T) {
 
 // TestFindReferrers_Room: a record has a limited number of referrers. It keeps those that it has, and adds
 // new ones by digest. Invalid ones don't count towards the limit, and the rest is counted.
-func TestFindReferrers_Room(t *testing.T) {
-	t.Parallel()
+func TestFindReferrers_Room(t *testing.T) { inWorld(t, testFindReferrersRoom) }
+
+func testFindReferrersRoom(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	const repo = "app/signed"
 	img := hq.putArtifact(repo, "", nil, right([]byte("an image")))

@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"testing"
@@ -16,15 +15,15 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // TestRegistryAccess: agents use their own registries with HTTPS and users as without: they publish, deliver, sweep
 // and collect garbage, and doctor finds nothing wrong.
-func TestRegistryAccess(t *testing.T) {
-	t.Parallel()
+func TestRegistryAccess(t *testing.T) { inWorld(t, testRegistryAccess) }
+
+func testRegistryAccess(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, users := filepath.Join(dir, "ca"), filepath.Join(dir, "cert"), filepath.Join(dir, "users")
 	if err := identity.InitCA(ca, "example.com"); err != nil {
@@ -40,7 +39,7 @@ func TestRegistryAccess(t *testing.T) {
 	gates := map[string]*gate{}
 	var ips []net.IP
 	for group, auth := range map[string]string{"hq": "htpasswd: " + users, "hq/gd": "anonymousPull: true"} {
-		addr := agenttest.FreeAddr()
+		addr := freeAddr(t)
 		host, _, _ := net.SplitHostPort(addr)
 		ips = append(ips, net.ParseIP(host))
 		gates[group] = &gate{url: "http://" + addr, config: fmt.Sprintf(
@@ -56,8 +55,8 @@ func TestRegistryAccess(t *testing.T) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(pem)
-	client := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}
-	t.Cleanup(client.CloseIdleConnections)
+	client := transport(t)
+	client.TLSClientConfig = &tls.Config{RootCAs: roots}
 
 	sites := runTree(t, gates, "hq", "hq/gd")
 	ref := func(group string) name.Reference {

@@ -43,7 +43,7 @@ func (l *live) built(ref, version string, created time.Time) string {
 	}
 	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
 	if err == nil {
-		err = remote.Write(to, img)
+		err = remote.Write(to, img, via(l.t))
 	}
 	digest, digestErr := img.Digest()
 	if err := errors.Join(err, digestErr); err != nil {
@@ -87,8 +87,9 @@ func (r *releasing) apply(version, sum string, change func(*adminv1.StartRollout
 
 // TestRelease: a release file starts a rollout once. Another file of the same product is a new release, which replaces
 // a running one only when asked, also if they have no ref in common. An old file does not come back by itself.
-func TestRelease(t *testing.T) {
-	t.Parallel()
+func TestRelease(t *testing.T) { inWorld(t, testRelease) }
+
+func testRelease(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "app/api:1.0.0", "app/web:2.0.0", "app/old:0.9"} {
 		hq.built(ref, "", time.Time{})
@@ -134,8 +135,9 @@ func TestRelease(t *testing.T) {
 
 // TestRelease_AtOnce: several pipelines that apply the same file start one rollout, although each may replace others. A ref
 // of its own in the file replaces what a pattern finds in its repository.
-func TestRelease_AtOnce(t *testing.T) {
-	t.Parallel()
+func TestRelease_AtOnce(t *testing.T) { inWorld(t, testReleaseAtOnce) }
+
+func testReleaseAtOnce(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "app/api:1.0.0", "app/api:0.9.0"} {
 		hq.built(ref, "", time.Time{})
@@ -169,8 +171,9 @@ func TestRelease_AtOnce(t *testing.T) {
 }
 
 // TestRollout_Archived: a rollout that is archived can't go back, and the answer says what to promote instead.
-func TestRollout_Archived(t *testing.T) {
-	t.Parallel()
+func TestRollout_Archived(t *testing.T) { inWorld(t, testRolloutArchived) }
+
+func testRolloutArchived(t *testing.T) {
 	hq := newReleasing(t)
 	for i := range 14 {
 		ref, id := fmt.Sprint("app/web:", i), fmt.Sprint("r", i+1)
@@ -201,8 +204,9 @@ func TestRollout_Archived(t *testing.T) {
 
 // TestRelease_OtherVersion: a release names the version that it replaces, also if they have no tag in common, and that
 // one ends as the user says. The comparison of a release with its own rollout replaces nothing.
-func TestRelease_OtherVersion(t *testing.T) {
-	t.Parallel()
+func TestRelease_OtherVersion(t *testing.T) { inWorld(t, testReleaseOtherVersion) }
+
+func testReleaseOtherVersion(t *testing.T) {
 	hq := newReleasing(t)
 	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: half}\nspec:\n  waves:\n  - {name: all, groups: [hq], gates: {after: [approval: {}]}}\n"
 	if _, err := hq.s.SetPlan(t.Context(), &adminv1.SetPlanRequest{File: []byte(plan)}); err != nil {
@@ -254,8 +258,9 @@ func TestRelease_OtherVersion(t *testing.T) {
 
 // TestRelease_BackToTheOldFile: after a release was rolled back, the file of the one before has nothing to do, and the file
 // that was rolled back does not start again by itself.
-func TestRelease_BackToTheOldFile(t *testing.T) {
-	t.Parallel()
+func TestRelease_BackToTheOldFile(t *testing.T) { inWorld(t, testReleaseBackToTheOldFile) }
+
+func testReleaseBackToTheOldFile(t *testing.T) {
 	hq := newReleasing(t)
 	release := func(i int) string {
 		version := fmt.Sprintf("2.4.%d", i)
@@ -306,8 +311,9 @@ func (r *releasing) ends(id, phase string) {
 
 // TestRelease_OfOthers: a publisher can't end the rollout of images that they may not publish: neither with a release
 // file of the same product, nor with a rollout that has one ref in common.
-func TestRelease_OfOthers(t *testing.T) {
-	t.Parallel()
+func TestRelease_OfOthers(t *testing.T) { inWorld(t, testReleaseOfOthers) }
+
+func testReleaseOfOthers(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "base/os:1.0.0", "app/web:2.0.0"} {
 		hq.built(ref, "", time.Time{})
@@ -349,8 +355,9 @@ func TestRelease_OfOthers(t *testing.T) {
 
 // TestRelease_OtherNotes: a release file with other notes is a new release. It moves nothing, and the one before it can still be
 // rolled back.
-func TestRelease_OtherNotes(t *testing.T) {
-	t.Parallel()
+func TestRelease_OtherNotes(t *testing.T) { inWorld(t, testReleaseOtherNotes) }
+
+func testReleaseOtherNotes(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
 	hq.stage("prod/**")
@@ -380,8 +387,9 @@ func TestRelease_OtherNotes(t *testing.T) {
 }
 
 // TestWhy_InNoWave: a group that the plan leaves out waits for nothing, and people read how it gets the release.
-func TestWhy_InNoWave(t *testing.T) {
-	t.Parallel()
+func TestWhy_InNoWave(t *testing.T) { inWorld(t, testWhyInNoWave) }
+
+func testWhyInNoWave(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
 	hq.stage("prod/**")
@@ -402,8 +410,9 @@ func TestWhy_InNoWave(t *testing.T) {
 }
 
 // TestWhy_Skipped: people read that a group was skipped, during the rollout and after it, and how it gets the release.
-func TestWhy_Skipped(t *testing.T) {
-	t.Parallel()
+func TestWhy_Skipped(t *testing.T) { inWorld(t, testWhySkipped) }
+
+func testWhySkipped(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
 	hq.stage("prod/**")
@@ -437,8 +446,9 @@ func TestWhy_Skipped(t *testing.T) {
 
 // TestWhy_BehindAHotfix: while a hotfix of one ref waits for approval, people read that a province waits for it with the other ref of
 // the release, too.
-func TestWhy_BehindAHotfix(t *testing.T) {
-	t.Parallel()
+func TestWhy_BehindAHotfix(t *testing.T) { inWorld(t, testWhyBehindAHotfix) }
+
+func testWhyBehindAHotfix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
 	hq.stage("prod/**")
@@ -474,15 +484,12 @@ func TestWhy_BehindAHotfix(t *testing.T) {
 
 // TestRelease_NewRepository: a pattern finds a repository that headquarters' registry has and that no notification and no
 // sweep has told the agent yet.
-func TestRelease_NewRepository(t *testing.T) {
-	t.Parallel()
+func TestRelease_NewRepository(t *testing.T) { inWorld(t, testReleaseNewRepository) }
+
+func testReleaseNewRepository(t *testing.T) {
 	h, g, _ := serveHarbor(t)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
-	c, err := registry.New(registry.Config{Type: registry.TypeHarbor, URL: g.url, Username: h.Username(), Password: func() (string, error) { return h.Password(), nil }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.CloseIdle)
+	c := registryClient(t, registry.Config{Type: registry.TypeHarbor, URL: g.url, Username: h.Username(), Password: func() (string, error) { return h.Password(), nil }})
 	registrytest.Push(t, c, "app/new", "1", registrytest.NewImage(1))
 	registrytest.Push(t, c, "app/other", "2", registrytest.NewImage(2))
 	r, err := (&admin.Server{Parts: hq.admin, Local: true}).StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/*:1"}, DryRun: true})

@@ -19,8 +19,9 @@ import (
 
 // TestRestart_RegistryLostImages: a site whose registry lost an image while the agent was down is not synced
 // until the image is back. Its first sweep finds that.
-func TestRestart_RegistryLostImages(t *testing.T) {
-	t.Parallel()
+func TestRestart_RegistryLostImages(t *testing.T) { inWorld(t, testRestartRegistryLostImages) }
+
+func testRestartRegistryLostImages(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	direct := embeddedRegistry(t)
 	g := newGate(t, direct)
@@ -30,11 +31,7 @@ func TestRestart_RegistryLostImages(t *testing.T) {
 	digest := hq.push("app/web:1")
 	hq.reportsAt("app/web:1", m.cfg.Site, "delivered")
 	m.stop()
-	client, err := registry.New(registry.Config{URL: direct})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.CloseIdle()
+	client := registryClient(t, registry.Config{URL: direct})
 	if err := client.DeleteTag(t.Context(), "app/web", "1"); err != nil {
 		t.Fatal(err)
 	}
@@ -70,12 +67,10 @@ func TestRestart_RegistryLostImages(t *testing.T) {
 }
 
 // TestRestart_BeforeReplay: an agent that has not replayed its log answers nothing from its empty catalog.
-func TestRestart_BeforeReplay(t *testing.T) {
-	t.Parallel()
-	a, err := New(newMaster(t, embeddedRegistry(t), "").cfg, testOptions())
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestRestart_BeforeReplay(t *testing.T) { inWorld(t, testRestartBeforeReplay) }
+
+func testRestartBeforeReplay(t *testing.T) {
+	a := newAgent(t, newMaster(t, embeddedRegistry(t), "").cfg)
 	defer a.Close()
 	s := &admin.Server{Parts: a.admin, Local: true}
 	for name, err := range map[string]error{

@@ -8,9 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -18,7 +16,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -38,13 +35,7 @@ func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen,
-		grpc.WithTransportCredentials(credentials.NewTLS(src.ClientTLS(nil))))
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	f.t.Cleanup(func() { _ = conn.Close() })
-	return adminv1.NewAdminServiceClient(conn)
+	return adminv1.NewAdminServiceClient(dialGRPC(f.t, s.Config.Fabric.Listen, src.ClientTLS(nil)))
 }
 
 // tokenOf is token for a user.
@@ -56,9 +47,9 @@ func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enr
 		r, err = c.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{Group: group, Site: site, Key: token.Key()})
 		return err
 	})
-	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(), Site: enroll.Site{
-		Dir: filepath.Join(f.t.TempDir(), "etc"), DataDir: f.t.TempDir(), Group: group, Name: site, Host: nextHost(),
-		Registry: config.Registry{Type: "none"}}}
+	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),
+		Dial: dialer(f.t), Site: enroll.Site{Dir: filepath.Join(f.t.TempDir(), "etc"),
+			DataDir: f.t.TempDir(), Group: group, Name: site, Host: newHost(f.t), Registry: config.Registry{Type: "none"}}}
 }
 
 func setRoles(t *testing.T, s *admin.Server, bindings ...*catalogv1.AccessBinding) {
@@ -74,8 +65,9 @@ func role(name, user string, groups ...string) *catalogv1.AccessBinding {
 }
 
 // TestRevoke_GrantsOnly: nobody takes over a table without bindings by revoking a site.
-func TestRevoke_GrantsOnly(t *testing.T) {
-	t.Parallel()
+func TestRevoke_GrantsOnly(t *testing.T) { inWorld(t, testRevokeGrantsOnly) }
+
+func testRevokeGrantsOnly(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	alice, guest := f.user("alice", f.hq), f.user("guest", f.hq)
 	waitFor(t, "the grants apply", func() error {
@@ -95,7 +87,10 @@ func TestRevoke_GrantsOnly(t *testing.T) {
 // TestTokens_EndWithTheRightsOfTheirCreator: also when the rights come back. An operator sees and deletes the tokens of
 // their own groups.
 func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testTokensEndWithTheRightsOfTheirCreator)
+}
+
+func testTokensEndWithTheRightsOfTheirCreator(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	root := &admin.Server{Parts: f.hq.admin, Local: true}
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**", "hq/hn/**"))
@@ -117,9 +112,7 @@ func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
 			t.Errorf("%s: %v", e.Site.Name, err)
 		}
 	}
-	if _, err := root.Revoke(t.Context(), &adminv1.RevokeRequest{User: "alice"}); err != nil {
-		t.Fatal(err)
-	}
+	f.revoke(&adminv1.RevokeRequest{User: "alice"})
 	refused(stolen)
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**"))
 	waitFor(t, "the tokens are deleted", func() error {
@@ -139,8 +132,9 @@ func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
 
 // TestApproval_GivenAgain: when its approver has lost the role, a publisher can't resume a rollout, and another approver
 // can approve it.
-func TestApproval_GivenAgain(t *testing.T) {
-	t.Parallel()
+func TestApproval_GivenAgain(t *testing.T) { inWorld(t, testApprovalGivenAgain) }
+
+func testApprovalGivenAgain(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
 	setRoles(t, s, role("approver", "oidc:carol"))
@@ -178,8 +172,9 @@ func planOf(wave string) []byte {
 
 // TestPromote_HeadquartersAlone: where an approval is required, a release without one is not for groups that join, so it
 // never becomes what everybody shows. A member that was added and has never run holds up no promotion.
-func TestPromote_HeadquartersAlone(t *testing.T) {
-	t.Parallel()
+func TestPromote_HeadquartersAlone(t *testing.T) { inWorld(t, testPromoteHeadquartersAlone) }
+
+func testPromoteHeadquartersAlone(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
 	waitFor(t, "the policy applies", func() error {
@@ -187,7 +182,7 @@ func TestPromote_HeadquartersAlone(t *testing.T) {
 			Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, Approval: catalog.ApprovalRequired}}})
 		return err
 	})
-	if _, err := s.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "tomorrow", RaftAddress: agenttest.ClosedAddr(t)}); err != nil {
+	if _, err := s.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "tomorrow", RaftAddress: freeAddr(t)}); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {

@@ -1,19 +1,13 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"testing"
-	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -36,13 +30,13 @@ func runSecuredAs(t *testing.T, id identity.ID, change ...func(*config.Config)) 
 	if err := identity.InitCA(s.ca, "example.com"); err != nil {
 		t.Fatal(err)
 	}
-	dir, raft := t.TempDir(), agenttest.FreeAddr()
+	dir, raft := t.TempDir(), freeAddr(t)
 	files := s.issue(id)
 	parents := ""
 	if id.Group != "hq" {
-		parents = fmt.Sprintf(", parents: [%q]", agenttest.ClosedAddr(t))
+		parents = fmt.Sprintf(", parents: [%q]", freeAddr(t))
 	}
-	cfg, err := config.Parse("test.yaml", fmt.Appendf(nil, `
+	cfg := parseConfig(t, fmt.Sprintf(`
 site: %[9]s
 group: %[10]s
 dataDir: %[1]s/data
@@ -51,28 +45,12 @@ fabric: {listen: %[3]q, socket: %[1]s/s%[4]s}
 http: {listen: %[5]q, tls: {cert: %[6]s, key: %[7]s}}
 tls: {cert: %[6]s, key: %[7]s, ca: %[8]s, trustDomain: example.com}
 registry: {type: none}
-`, dir, raft, agenttest.FreeAddr(), parents, agenttest.FreeAddr(), files.Cert, files.Key, files.CA, id.Site, id.Group),
-		func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
+`, dir, raft, freeAddr(t), parents, freeAddr(t), files.Cert, files.Key, files.CA, id.Site, id.Group))
 	for _, f := range change {
 		f(cfg)
 	}
-	opts := testOptions()
-	opts.Timeouts.Call = 2 * time.Second
-	if s.Agent, err = New(cfg, opts); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
+	s.Agent = newAgent(t, cfg)
+	run(t, s.Agent)
 	waitFor(t, "it leads its group", func() error {
 		if !s.Node.IsRoot() {
 			return errors.New("not yet")
@@ -99,12 +77,5 @@ func (s *secured) as(id identity.ID) treev1.TreeServiceClient {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+s.Config.Fabric.Listen,
-		grpc.WithTransportCredentials(credentials.NewTLS(src.ClientTLS(nil))),
-		grpc.WithDefaultCallOptions(grpc.WaitForReady(true))) // a busy agent may end a handshake that takes long
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { _ = conn.Close() })
-	return treev1.NewTreeServiceClient(conn)
+	return treev1.NewTreeServiceClient(dialGRPC(s.t, s.Config.Fabric.Listen, src.ClientTLS(nil)))
 }

@@ -30,8 +30,7 @@ func TestNewestPushIsGone(t *testing.T) {
 		{name: "a backup", mode: config.ModeShadow},
 		{name: "a backup with the same blobs", mode: config.ModeShadow, blobsStay: true, shared: true},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, tt.name, func(t *testing.T) {
 			url := embeddedRegistry(t)
 			g := newGate(t, url)
 			g.lost = true

@@ -51,8 +51,9 @@ func (l *live) preflight(ref string) string {
 
 // TestShadow: beside a replication rule, fanout reports what the rule does not deliver, and changes no registry. It
 // delivers what it takes over, and stops when that is given back.
-func TestShadow(t *testing.T) {
-	t.Parallel()
+func TestShadow(t *testing.T) { inWorld(t, testShadow) }
+
+func testShadow(t *testing.T) {
 	a, ga, _ := serveHarbor(t)
 	b, gb, _ := serveHarbor(t)
 	for _, p := range []string{"app", "base"} {
@@ -136,8 +137,9 @@ func TestShadow(t *testing.T) {
 
 // TestShadow_OtherNames: fanout can replace the rule of a province whose Harbor has other names for images than
 // headquarters, while the province's own images still come from Harbor.
-func TestShadow_OtherNames(t *testing.T) {
-	t.Parallel()
+func TestShadow_OtherNames(t *testing.T) { inWorld(t, testShadowOtherNames) }
+
+func testShadowOtherNames(t *testing.T) {
 	a, ga, _ := serveHarbor(t)
 	b, gb, _ := serveHarbor(t)
 	c, gc, _ := serveHarbor(t)
@@ -181,8 +183,9 @@ func TestShadow_OtherNames(t *testing.T) {
 
 // TestShadow_Ends: what a registry of headquarters shows after a backup was restored, and what it then lacks, is
 // neither published nor deleted elsewhere, not even when the shadow mode has ended.
-func TestShadow_Ends(t *testing.T) {
-	t.Parallel()
+func TestShadow_Ends(t *testing.T) { inWorld(t, testShadowEnds) }
+
+func testShadowEnds(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.url, "")
 	m.cfg.Mode, m.cfg.Publish.Deletes = config.ModeShadow, "propagate"

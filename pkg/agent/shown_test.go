@@ -16,8 +16,9 @@ import (
 
 // TestWhere_AsksTheSites: where and describe show what the registries have now. The province signs its answers, and it
 // would notice a change in its registry only a day later.
-func TestWhere_AsksTheSites(t *testing.T) {
-	t.Parallel()
+func TestWhere_AsksTheSites(t *testing.T) { inWorld(t, testWhereAsksTheSites) }
+
+func testWhereAsksTheSites(t *testing.T) {
 	ca := t.TempDir()
 	if err := identity.InitCA(ca, "example.com"); err != nil {
 		t.Fatal(err)
@@ -73,11 +74,11 @@ func TestWhere_AsksTheSites(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, err := remote.Get(from)
+	image, err := remote.Get(from, via(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := remote.Tag(from.Context().Tag("1"), image); err != nil {
+	if err := remote.Tag(from.Context().Tag("1"), image, via(t)); err != nil {
 		t.Fatal(err)
 	}
 	says("drifted", second)

@@ -37,7 +37,7 @@ func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...laye
 		l.t.Fatal(err)
 	}
 	desc := func(x layer) map[string]any {
-		if err := remote.WriteLayer(r, static.NewLayer(x.content, "text/plain")); err != nil {
+		if err := remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), via(l.t)); err != nil {
 			l.t.Fatal(err)
 		}
 		return map[string]any{"mediaType": "text/plain", "digest": registry.DigestOf(x.content), "size": x.size}
@@ -63,7 +63,7 @@ func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...laye
 	if tag != "" {
 		ref = r.Tag(tag)
 	}
-	if err := remote.Put(ref, rawManifest(content)); err != nil {
+	if err := remote.Put(ref, rawManifest(content), via(l.t)); err != nil {
 		l.t.Fatal(err)
 	}
 	return &catalogv1.Descriptor{MediaType: registry.MediaTypeOCIManifest, Digest: digest, Size: int64(len(content))}
@@ -83,8 +83,9 @@ func (l *live) asBefore(ref string, target *catalogv1.Descriptor, referrers ...*
 }
 
 // TestWrongSize_IsNotPublished: whether headquarters knows the layer or not, the reason names it with both sizes.
-func TestWrongSize_IsNotPublished(t *testing.T) {
-	t.Parallel()
+func TestWrongSize_IsNotPublished(t *testing.T) { inWorld(t, testWrongSizeIsNotPublished) }
+
+func testWrongSizeIsNotPublished(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	known, fresh := bytes.Repeat([]byte("known "), 100), bytes.Repeat([]byte("fresh "), 200)
 	good := hq.putArtifact("app/a", "good", nil, right(known))
@@ -111,8 +112,9 @@ func TestWrongSize_IsNotPublished(t *testing.T) {
 
 // TestWrongSize_InTheCatalog: an image with a wrong size that an earlier version published holds up no other image
 // with the same layer, and its reason names the manifest. Where the layer is, the image is shown as before.
-func TestWrongSize_InTheCatalog(t *testing.T) {
-	t.Parallel()
+func TestWrongSize_InTheCatalog(t *testing.T) { inWorld(t, testWrongSizeInTheCatalog) }
+
+func testWrongSizeInTheCatalog(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq := tree["hq"]
 	base := bytes.Repeat([]byte("base "), 400_000)

@@ -19,8 +19,9 @@ import (
 )
 
 // TestStaged_KeepTheNewest: pushes that nobody has promoted don't remove the tag that a group with subscribe.keep shows.
-func TestStaged_KeepTheNewest(t *testing.T) {
-	t.Parallel()
+func TestStaged_KeepTheNewest(t *testing.T) { inWorld(t, testStagedKeepTheNewest) }
+
+func testStagedKeepTheNewest(t *testing.T) {
 	tree := runTreeWith(t, nil, map[string]string{"hq/gd": "subscribe: {keep: 1}\n"}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	running := hq.push("prod/web:1")
@@ -35,8 +36,9 @@ func TestStaged_KeepTheNewest(t *testing.T) {
 // TestStaged_ContentAheadOfTags: with staged delivery, all sites get the content of a push, but only
 // headquarters shows its tag. A rollout moves the tags group by group, and a rollback moves them back.
 // Neither copies a blob.
-func TestStaged_ContentAheadOfTags(t *testing.T) {
-	t.Parallel()
+func TestStaged_ContentAheadOfTags(t *testing.T) { inWorld(t, testStagedContentAheadOfTags) }
+
+func testStagedContentAheadOfTags(t *testing.T) {
 	sz := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": sz}, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, city := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
@@ -125,8 +127,9 @@ func TestStaged_ContentAheadOfTags(t *testing.T) {
 
 // TestStaged_WaitsQuietly: at headquarters, a tag waits for another one of its rollout, which fails. Meanwhile the agent
 // does not ask the registry for it again and again.
-func TestStaged_WaitsQuietly(t *testing.T) {
-	t.Parallel()
+func TestStaged_WaitsQuietly(t *testing.T) { inWorld(t, testStagedWaitsQuietly) }
+
+func testStagedWaitsQuietly(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	hq.stage("prod/**")
@@ -167,8 +170,9 @@ func TestStaged_WaitsQuietly(t *testing.T) {
 
 // TestStaged_ToAnotherRepository: if a site has the content in the source repository, it mounts it instead
 // of copying it. A signature beside the image comes along.
-func TestStaged_ToAnotherRepository(t *testing.T) {
-	t.Parallel()
+func TestStaged_ToAnotherRepository(t *testing.T) { inWorld(t, testStagedToAnotherRepository) }
+
+func testStagedToAnotherRepository(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -205,8 +209,9 @@ func TestStaged_ToAnotherRepository(t *testing.T) {
 
 // TestRollback_AtTheSiteThatPushed: a rollback at headquarters restores the image that was pushed there
 // before. The agent does not treat the promotion as a push.
-func TestRollback_AtTheSiteThatPushed(t *testing.T) {
-	t.Parallel()
+func TestRollback_AtTheSiteThatPushed(t *testing.T) { inWorld(t, testRollbackAtTheSiteThatPushed) }
+
+func testRollbackAtTheSiteThatPushed(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	one, two := hq.push("app/web:1"), hq.push("app/web:2")
 	waitFor(t, "both are published", func() error {
@@ -232,8 +237,9 @@ func TestRollback_AtTheSiteThatPushed(t *testing.T) {
 
 // TestRollouts_RetryActsAtOnce: a registry has refused for so long that the site waits for an hour. When a
 // user retries the group, the site tries again at once.
-func TestRollouts_RetryActsAtOnce(t *testing.T) {
-	t.Parallel()
+func TestRollouts_RetryActsAtOnce(t *testing.T) { inWorld(t, testRolloutsRetryActsAtOnce) }
+
+func testRolloutsRetryActsAtOnce(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
@@ -269,8 +275,9 @@ func TestRollouts_RetryActsAtOnce(t *testing.T) {
 
 // TestPushUnderRollout: a push to a ref that a rollout moves is not lost. It is published when the rollout
 // has ended.
-func TestPushUnderRollout(t *testing.T) {
-	t.Parallel()
+func TestPushUnderRollout(t *testing.T) { inWorld(t, testPushUnderRollout) }
+
+func testPushUnderRollout(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]

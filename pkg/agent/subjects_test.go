@@ -23,8 +23,9 @@ func (l *live) long(repo string, content []byte) map[string]any {
 
 // TestLongDigests: layers and configs with a SHA-512 digest are delivered and verified, and so are
 // signatures of an image that use one.
-func TestLongDigests(t *testing.T) {
-	t.Parallel()
+func TestLongDigests(t *testing.T) { inWorld(t, testLongDigests) }
+
+func testLongDigests(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
 	content, config := registrytest.Bytes(1, 700_000), []byte(`{"long":true}`)

@@ -1,15 +1,11 @@
 package agent
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"log"
 	"math"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"reflect"
 	"strings"
 	"sync"
@@ -18,11 +14,9 @@ import (
 
 	memory "github.com/google/go-containerregistry/pkg/registry"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -39,38 +33,25 @@ type counting struct {
 
 // embeddedRegistry starts a registry as fanoutd does. It has no referrers API.
 func embeddedRegistry(t testing.TB) string {
-	e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: t.TempDir(), Listen: "127.0.0.1:0"})
+	e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: t.TempDir(), Listen: freeAddr(t), Env: testEnv(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- e.Run(ctx) }()
-	t.Cleanup(func() { cancel(); <-done })
+	run(t, e)
 	return e.URL()
 }
 
 // apiRegistry starts a registry with the referrers API.
 func apiRegistry(t testing.TB) string {
-	s := httptest.NewServer(memory.New(memory.WithReferrersSupport(true), memory.Logger(log.New(io.Discard, "", 0))))
-	t.Cleanup(s.Close)
-	return s.URL
+	return serveHTTP(t, memory.New(memory.WithReferrersSupport(true), memory.Logger(log.New(io.Discard, "", 0))))
 }
 
 func newCounting(t testing.TB, direct string) *counting {
 	c := &counting{direct: direct}
 	c.reset()
-	target, err := url.Parse(direct)
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy := &httputil.ReverseProxy{
-		Rewrite:        func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host },
-		ModifyResponse: func(r *http.Response) error { c.count(r); return nil },
-	}
-	s := httptest.NewServer(proxy)
-	t.Cleanup(s.Close)
-	c.url = s.URL
+	proxy := proxyTo(t, direct)
+	proxy.ModifyResponse = func(r *http.Response) error { c.count(r); return nil }
+	c.url = serveHTTP(t, proxy)
 	return c
 }
 
@@ -126,9 +107,7 @@ func (c *counting) put(t testing.TB, repo, reference, fields string) string {
 		t.Fatal(err)
 	}
 	req.Header.Set("Content-Type", registry.MediaTypeOCIIndex)
-	// Not the default client: httptest.Server.Close of other tests closes its connections.
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.Do(req)
+	resp, err := httpClient(t).Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,43 +137,14 @@ func startHeadquarters(t testing.TB, c *counting) *Agent {
 // startSweeping starts an agent of headquarters for a registry. existing is publish.existing.
 func startSweeping(t testing.TB, registry, existing string) *Agent {
 	t.Helper()
-	raft := agenttest.FreeAddr()
-	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\nfabric: {listen: %q}\nhttp: {listen: %q}\nregistry: %s\n"+
-		"publish: {existing: %s}\nsweep: {interval: 24h}\n", t.TempDir(), raft, raft, agenttest.FreeAddr(), agenttest.FreeAddr(), registry, existing)
-	cfg, err := config.Parse("test", []byte(text), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := New(cfg, testOptions())
-	if err != nil {
-		t.Fatal(err)
-	}
+	raft := freeAddr(t)
+	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\nfabric: {listen: %q, socket: %s}\nhttp: {listen: %q}\nregistry: %s\n"+
+		"publish: {existing: %s}\nsweep: {interval: 24h}\n", t.TempDir(), raft, raft, freeAddr(t), socket(t), freeAddr(t), registry, existing)
+	a := newAgent(t, parseConfig(t, text))
 	a.keeper.Sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps
 	a.keeper.Sweeper.Changes.RereadEvery = math.MaxUint32 // and another one what is read once a day
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- a.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
+	run(t, a)
 	return a
-}
-
-func until(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(10 * time.Minute)
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatalf("%s: not within ten minutes", what)
-		}
-	}
 }
 
 func states(t testing.TB, a *Agent) map[string]store.RefState {
@@ -253,7 +203,10 @@ func (c *counting) sign(t testing.TB, repo, subject string, n int) (entry string
 // TestSweepOfWhatIsUnchangedReadsNoManifest: a sweep without changes lists each repository once, sends one
 // HEAD for each tag, and writes no state. It finds changes without a notification, and reads them once.
 func TestSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testSweepOfWhatIsUnchangedReadsNoManifest)
+}
+
+func testSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
 	const refs, tagsPer = 60, 20
 	c := newCounting(t, embeddedRegistry(t))
 	images := c.fill(t, refs, tagsPer)
@@ -294,7 +247,10 @@ func TestSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
 // referrers. So each sweep asks for some refs, and an urgent one for all. Apart from that, a sweep sends
 // one HEAD for each ref, and reads no manifest.
 func TestSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testSweepAsksEachSubjectOnceInManySweeps)
+}
+
+func testSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 	const refs, tagsPer = 200, 40
 	c := newCounting(t, apiRegistry(t))
 	images := c.fill(t, refs, tagsPer)

@@ -81,8 +81,7 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 		"may not list artifacts":     {harbortest.Knobs{}, 3, images * 3 / 4},
 		"does not show what changed": {harbortest.Knobs{ArtifactRight: true, Version: "v2.14.0"}, images / 2, images * 3 / 4},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, name, func(t *testing.T) {
 			s := sweepHarbor(t, images, tagsPer, c.knobs, "publish")
 			bound := func(what string, most int) {
 				t.Helper()
@@ -139,8 +138,9 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 
 // TestSweepOfHarborInShadowMode: unchanged Harbors cost a few requests also while fanout only watches them. A tag that
 // goes missing is found, and "why" without a tag is about that one.
-func TestSweepOfHarborInShadowMode(t *testing.T) {
-	t.Parallel()
+func TestSweepOfHarborInShadowMode(t *testing.T) { inWorld(t, testSweepOfHarborInShadowMode) }
+
+func testSweepOfHarborInShadowMode(t *testing.T) {
 	const images, tagsPer, idle = 200, 100, 10
 	gates, harbors := map[string]*gate{}, map[string]*harbortest.Harbor{}
 	for _, group := range []string{"hq", "hq/gd"} {
@@ -193,8 +193,7 @@ func TestSweepOfHarborInShadowMode(t *testing.T) {
 func TestSweepInShadowMode_Differences(t *testing.T) {
 	t.Parallel()
 	for name, version := range map[string]string{"Harbor shows what changed": "", "Harbor lists tags": "v2.14.0"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, name, func(t *testing.T) {
 			const images, few = 200, 60
 			gates, harbors := map[string]*gate{}, map[string]*harbortest.Harbor{}
 			for _, group := range []string{"hq", "hq/gd"} {

@@ -16,8 +16,9 @@ import (
 
 // TestSignedRecords: a site that requires signatures moves no tag while the signing keys have ended, says why, and
 // moves it by itself once headquarters has the renewed keys. Other sites don't wait.
-func TestSignedRecords(t *testing.T) {
-	t.Parallel()
+func TestSignedRecords(t *testing.T) { inWorld(t, testSignedRecords) }
+
+func testSignedRecords(t *testing.T) {
 	dir := t.TempDir()
 	root := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{'r'}, ed25519.SeedSize))
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{'k'}, ed25519.SeedSize))

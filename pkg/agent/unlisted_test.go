@@ -11,8 +11,9 @@ import (
 
 // TestUnlisted: while the registry does not let the agent list its repositories, doctor does not say that all tags were
 // compared, that no image is unpublished, or that each project has a webhook.
-func TestUnlisted(t *testing.T) {
-	t.Parallel()
+func TestUnlisted(t *testing.T) { inWorld(t, testUnlisted) }
+
+func testUnlisted(t *testing.T) {
 	h, m := harborMaster(t)
 	h.SetProject("app", harbortest.Project{})
 	m.cfg.Registry.Username, m.cfg.Registry.PasswordFile = "", ""

@@ -53,7 +53,7 @@ func (l *live) pushBroken(ref string) string {
 	layer := fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":7}`, registry.DigestOf(blob))
 	m := raw(fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[%s]}`,
 		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
-	if err := remote.Put(to, m); err != nil {
+	if err := remote.Put(to, m, via(l.t)); err != nil {
 		l.t.Fatal(err)
 	}
 	if l.Embedded == nil {
@@ -81,8 +81,9 @@ func whereText(w *adminv1.WhereResponse) string { return view.WhereOf(w).Text(vi
 
 // TestUnpublished: a user replaces a delivered tag with an image that headquarters can't publish. tree,
 // where, why, doctor and the metrics report it, and none of them reports the site as synced.
-func TestUnpublished(t *testing.T) {
-	t.Parallel()
+func TestUnpublished(t *testing.T) { inWorld(t, testUnpublished) }
+
+func testUnpublished(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	old := hq.push("app/web:1")
@@ -187,8 +188,9 @@ func TestUnpublished(t *testing.T) {
 
 // TestUnpublished_New: if the only push of a ref can't be published, where and why report that. When the
 // tag is deleted, the ref is unknown.
-func TestUnpublished_New(t *testing.T) {
-	t.Parallel()
+func TestUnpublished_New(t *testing.T) { inWorld(t, testUnpublishedNew) }
+
+func testUnpublishedNew(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	pushed := hq.pushBroken("app/new:1")
 	says := func(what string, ask func() error, words ...string) {
@@ -232,7 +234,9 @@ func TestUnpublished_New(t *testing.T) {
 
 // TestUnpublished_PasswordRefused: the registry reports a push, but refuses the agent's password. where
 // names the push. Other refs keep the state that they had before.
-func TestUnpublished_PasswordRefused(t *testing.T) {
+func TestUnpublished_PasswordRefused(t *testing.T) { inWorld(t, testUnpublishedPasswordRefused) }
+
+func testUnpublishedPasswordRefused(t *testing.T) {
 	oci := runTree(t, nil, "hq")["hq"] // the registry of headquarters
 	g := newGate(t, "http://"+oci.reg)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
@@ -315,8 +319,9 @@ func TestUnpublished_PasswordRefused(t *testing.T) {
 }
 
 // TestUnpublished_Excluded: where explains that headquarters does not publish a repository.
-func TestUnpublished_Excluded(t *testing.T) {
-	t.Parallel()
+func TestUnpublished_Excluded(t *testing.T) { inWorld(t, testUnpublishedExcluded) }
+
+func testUnpublishedExcluded(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\npublish: {exclude: [scratch/**]}", g.url)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
@@ -365,8 +370,9 @@ func (l *live) hides(ref string) error {
 
 // TestUnpublished_NoStatusHidesIt: whenever headquarters' registry differs from the catalog, every status
 // shows it.
-func TestUnpublished_NoStatusHidesIt(t *testing.T) {
-	t.Parallel()
+func TestUnpublished_NoStatusHidesIt(t *testing.T) { inWorld(t, testUnpublishedNoStatusHidesIt) }
+
+func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\npublish: {exclude: [old/**]}", g.url)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]

@@ -39,8 +39,9 @@ func (l *live) verified() (done *adminv1.VerifyDone, diffs []*adminv1.Difference
 
 // TestVerify_NotLookedAt: if the registry does not respond, verify reports an unknown state, and no
 // differences between tags. A difference that the settings accept is reported as accepted.
-func TestVerify_NotLookedAt(t *testing.T) {
-	t.Parallel()
+func TestVerify_NotLookedAt(t *testing.T) { inWorld(t, testVerifyNotLookedAt) }
+
+func testVerifyNotLookedAt(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\nsweep: {interval: 1s}\ndrift: {deleted: accept}", g.url)
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
@@ -77,8 +78,9 @@ func TestVerify_NotLookedAt(t *testing.T) {
 
 // TestVerify_RepairsOwnGroups: an operator of headquarters alone can't repair the registries below with a request for all
 // sites.
-func TestVerify_RepairsOwnGroups(t *testing.T) {
-	t.Parallel()
+func TestVerify_RepairsOwnGroups(t *testing.T) { inWorld(t, testVerifyRepairsOwnGroups) }
+
+func testVerifyRepairsOwnGroups(t *testing.T) {
 	hq := runTree(t, nil, "hq", "hq/gd")["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
 	if _, err := s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{

@@ -91,10 +91,11 @@ func TestWebhooksRefused(t *testing.T) {
 }
 
 // TestWebhooksRefusedBelow: the root names the sites below its group that refuse webhooks.
-func TestWebhooksRefusedBelow(t *testing.T) {
-	t.Parallel()
+func TestWebhooksRefusedBelow(t *testing.T) { inWorld(t, testWebhooksRefusedBelow) }
+
+func testWebhooksRefusedBelow(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	resp, err := http.Post("http://"+tree["hq/gd"].Config.HTTP.Listen+"/hooks/harbor", "application/json", strings.NewReader("{"))
+	resp, err := httpClient(t).Post("http://"+tree["hq/gd"].Config.HTTP.Listen+"/hooks/harbor", "application/json", strings.NewReader("{"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,8 +111,9 @@ func TestWebhooksRefusedBelow(t *testing.T) {
 
 // TestWebhooks_None: if headquarters' registry sends no notifications, every answer reports when it was
 // last read, since newer pushes are unknown.
-func TestWebhooks_None(t *testing.T) {
-	t.Parallel()
+func TestWebhooks_None(t *testing.T) { inWorld(t, testWebhooksNone) }
+
+func testWebhooksNone(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "").start().ready()
 	c.put(t, "app/web", "1", note("1"))

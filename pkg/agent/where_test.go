@@ -11,8 +11,9 @@ import (
 
 // TestWhere_OnlyWhatWasReported: a revision that a site reports stands for a digest only if the site has the same
 // history of the catalog, and reports all refs that it leaves as they are.
-func TestWhere_OnlyWhatWasReported(t *testing.T) {
-	t.Parallel()
+func TestWhere_OnlyWhatWasReported(t *testing.T) { inWorld(t, testWhereOnlyWhatWasReported) }
+
+func testWhereOnlyWhatWasReported(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	ref := at("app/web:1")
 	pushed := hq.push(ref.String())

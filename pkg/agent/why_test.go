@@ -6,7 +6,6 @@ import (
 	goflag "flag"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,14 +47,14 @@ func newHarborTree(t *testing.T) *harborTree {
 
 // serveHarbor serves a Harbor for one site.
 func serveHarbor(t testing.TB) (h *harbortest.Harbor, g *gate, passwordFile string) {
-	h = harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}})
-	srv := httptest.NewServer(h)
-	t.Cleanup(func() { h.Close(); srv.Close() })
+	h = harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}, HookTransport: transport(t)})
+	url := serveHTTP(t, h)
+	t.Cleanup(h.Close)
 	passwordFile = filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(passwordFile, []byte(h.Password()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return h, &gate{url: srv.URL, config: fmt.Sprintf("{type: harbor, url: %q, username: %q, passwordFile: %q}", srv.URL, h.Username(), passwordFile)}, passwordFile
+	return h, &gate{url: url, config: fmt.Sprintf("{type: harbor, url: %q, username: %q, passwordFile: %q}", url, h.Username(), passwordFile)}, passwordFile
 }
 
 func (l *live) why(ref, site string) *adminv1.WhyResponse {
@@ -148,10 +147,10 @@ var refusalsOfHarbor = []refusal{
 // When the cause is gone, the ref is delivered.
 func TestWhy_Refusals(t *testing.T) {
 	t.Parallel()
-	h := newHarborTree(t)
-	h.harbor.SetProject("fixed", harbortest.Project{})
 	for _, r := range refusalsOfHarbor {
-		t.Run(r.name, func(t *testing.T) {
+		subtestInWorld(t, r.name, func(t *testing.T) {
+			h := newHarborTree(t)
+			h.harbor.SetProject("fixed", harbortest.Project{})
 			if r.before {
 				first := h.hq.push(r.ref)
 				h.gd.shows(r.ref, first)
@@ -172,17 +171,16 @@ func TestWhy_Refusals(t *testing.T) {
 			golden(t, r.name, agenttest.WhyText(w))
 			undo()
 			h.gd.Queue.Hurry()
-			if r.name != "rate-limited" { // the agent waits longer than this test
-				h.gd.shows(r.ref, digest)
-			}
+			h.gd.shows(r.ref, digest)
 		})
 	}
 }
 
 // TestWhy_RegistryHangs: while the first attempt waits for a registry that hangs, why reports that and a
 // fix.
-func TestWhy_RegistryHangs(t *testing.T) {
-	t.Parallel()
+func TestWhy_RegistryHangs(t *testing.T) { inWorld(t, testWhyRegistryHangs) }
+
+func testWhyRegistryHangs(t *testing.T) {
 	oci := runTree(t, nil, "hq")["hq"] // the registry of the province
 	g := newGate(t, "http://"+oci.reg)
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
@@ -208,8 +206,9 @@ func TestWhy_RegistryHangs(t *testing.T) {
 }
 
 // TestWhy_ContentFirst: if a site has only the content of a ref, why reports what its tag waits for.
-func TestWhy_ContentFirst(t *testing.T) {
-	t.Parallel()
+func TestWhy_ContentFirst(t *testing.T) { inWorld(t, testWhyContentFirst) }
+
+func testWhyContentFirst(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hung := make(chan struct{})
@@ -239,7 +238,9 @@ func TestWhy_ContentFirst(t *testing.T) {
 }
 
 // TestWhy_Waits: why explains waits that are not failures.
-func TestWhy_Waits(t *testing.T) {
+func TestWhy_Waits(t *testing.T) { inWorld(t, testWhyWaits) }
+
+func testWhyWaits(t *testing.T) {
 	sites := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, sz := sites["hq"], sites["hq/gd"], sites["hq/gd/sz"]
 	digest := hq.push("app/web:1")

@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -47,6 +48,16 @@ type Issuer struct {
 // New starts an issuer that ends with the test.
 func New(t testing.TB) *Issuer {
 	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return NewAt(t, l)
+}
+
+// NewAt is New with a given listener.
+func NewAt(t testing.TB, l net.Listener) *Issuer {
+	t.Helper()
 	i := &Issuer{t: t, life: time.Hour, codes: map[string]url.Values{}, refresh: map[string]bool{}}
 	i.Rotate()
 	mux := http.NewServeMux()
@@ -55,7 +66,7 @@ func New(t testing.TB) *Issuer {
 	mux.HandleFunc("GET /auth", i.authorize)
 	mux.HandleFunc("POST /token", i.token)
 	mux.HandleFunc("POST /device", i.device)
-	i.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		i.mu.Lock()
 		down := i.down
 		i.mu.Unlock()
@@ -64,7 +75,9 @@ func New(t testing.TB) *Issuer {
 			return
 		}
 		mux.ServeHTTP(w, r)
-	}))
+	})
+	i.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
+	i.Start()
 	t.Cleanup(i.Close)
 	return i
 }

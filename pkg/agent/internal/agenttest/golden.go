@@ -66,7 +66,7 @@ var changing = []struct {
 	{regexp.MustCompile(`tried (once|\d+ times)`), "tried N times"},
 	{regexp.MustCompile(`, (again in [0-9hms.]+|and again now\.?)`), ", again soon"},
 	{regexp.MustCompile(`/v2/(\S+)/blobs/uploads/[^\s":]+`), "/v2/$1/blobs/uploads/…"},
-	{regexp.MustCompile(`/tmp/[^\s,]+`), "PATH"},
+	{regexp.MustCompile(`/(tmp|dev/shm)/[^\s,]+`), "PATH"},
 	{regexp.MustCompile(`\b\d+(\.\d+)? (B|KiB|MiB|GiB)\b`), "N $2"},
 	{regexp.MustCompile(`adding N \S+ `), "adding N B "},
 	{regexp.MustCompile(`\b\d{4,} bytes`), "N bytes"},
