@@ -182,6 +182,7 @@ func (l *live) putRaw(repo, tag, mediaType string, manifest map[string]any) stri
 // request asks this site's registry, which must agree.
 func (l *live) request(method, path, contentType string, body []byte) {
 	l.t.Helper()
+	tick(l.t)
 	req, err := http.NewRequestWithContext(l.t.Context(), method, "http://"+l.reg+path, bytes.NewReader(body))
 	if err != nil {
 		l.t.Fatal(err)

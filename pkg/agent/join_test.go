@@ -299,7 +299,7 @@ func testRenew(t *testing.T) {
 // revoke revokes the certificates that were issued until now.
 func (f *issuing) revoke(req *adminv1.RevokeRequest) {
 	f.t.Helper()
-	time.Sleep(time.Second) // otherwise they are as old as the revocation
+	tick(f.t)
 	if _, err := (&admin.Server{Parts: f.hq.admin, Local: true}).Revoke(f.t.Context(), req); err != nil {
 		f.t.Fatal(err)
 	}

@@ -143,6 +143,7 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 // push pushes a new image to this site's registry, and returns its digest.
 func (l *live) push(ref string) string {
 	l.t.Helper()
+	tick(l.t)
 	img, err := random.Image(4096, 3)
 	if err != nil {
 		l.t.Fatal(err)

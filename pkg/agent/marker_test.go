@@ -100,10 +100,7 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	m.hasMarker()
 
 	var second atomic.Value
-	once := sync.OnceFunc(func() {
-		time.Sleep(time.Second) // the push is later than the loss
-		second.Store(push(after, "second"))
-	})
+	once := sync.OnceFunc(func() { second.Store(push(after, "second")) })
 	g.refuses(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && r.URL.Path == "/v2/app/web/manifests/1" {
 			once()

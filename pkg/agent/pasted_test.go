@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc/status"
 
@@ -22,7 +21,6 @@ func testPastedNames(t *testing.T) {
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": city}, "hq", "hq/gd", "hq/gd/sz")
 	hq := tree["hq"]
 	first := hq.push("team/app:1.0")
-	time.Sleep(time.Second)
 	hq.push("team/app:2.0")
 	hq.push("web/app:1")
 	hq.push("quay.io/tool:1") // a project with a dot in its name

@@ -31,6 +31,7 @@ import (
 // built pushes an image that names its version and when it was built.
 func (l *live) built(ref, version string, created time.Time) string {
 	l.t.Helper()
+	tick(l.t)
 	img, err := random.Image(1024, 1)
 	if err == nil {
 		img, err = mutate.Config(img, v1.Config{Labels: map[string]string{"org.opencontainers.image.version": version}})

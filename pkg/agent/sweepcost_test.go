@@ -96,6 +96,7 @@ func indexOf(fields string) string {
 // put pushes an empty index, which needs no blobs, and returns its digest.
 func (c *counting) put(t testing.TB, repo, reference, fields string) string {
 	t.Helper()
+	tick(t)
 	content := indexOf(fields)
 	digest := registry.DigestOf([]byte(content))
 	if reference == "" {

@@ -254,6 +254,14 @@ func dialGRPC(t testing.TB, addr string, conf *tls.Config, opts ...grpc.DialOpti
 	return conn
 }
 
+// tick makes what follows later than what has happened so far. Work takes no virtual time, but agents order pushes,
+// losses and revocations by their times.
+func tick(t testing.TB) {
+	if networkOf(t) != nil {
+		time.Sleep(time.Millisecond)
+	}
+}
+
 // waitFor waits until check returns nil.
 func waitFor(t testing.TB, what string, check func() error) {
 	t.Helper()
