@@ -150,14 +150,6 @@ func (c *conn) wake() {
 	c.out.writable.Broadcast()
 }
 
-// wait waits for a change, or until a deadline.
-func (c *conn) wait(change *sync.Cond, deadline time.Time) {
-	if !deadline.IsZero() {
-		defer c.w.after(time.Until(deadline), change.Broadcast).Stop()
-	}
-	change.Wait()
-}
-
 func passed(deadline time.Time) bool { return !deadline.IsZero() && !time.Now().Before(deadline) }
 
 func (c *conn) fail(op string, err error) error {
@@ -171,7 +163,7 @@ func (c *conn) fail(op string, err error) error {
 func (c *conn) Read(p []byte) (int, error) {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
-	for s := c.in; ; c.wait(&s.readable, c.readBy) {
+	for s := c.in; ; c.w.wait(&s.readable, c.readBy) {
 		switch {
 		case c.closed:
 			return 0, c.fail("read", net.ErrClosed)
@@ -210,7 +202,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 		case c.wasReset || s.end:
 			return written, c.fail("write", syscall.EPIPE)
 		case n == 0 && written < len(p):
-			c.wait(&s.writable, c.writeBy)
+			c.w.wait(&s.writable, c.writeBy)
 			continue
 		}
 		s.buffer.Write(p[written : written+n])

@@ -174,7 +174,7 @@ func (p *Process) handshake(ctx context.Context, to *Host) error {
 		defer w.mu.Unlock()
 		w.changed.Broadcast()
 	})()
-	for traveled := false; ; {
+	for start := time.Now(); ; {
 		both := append(w.route(p.host, to), w.route(to, p.host)...)
 		switch {
 		case p.ended:
@@ -187,16 +187,11 @@ func (p *Process) handshake(ctx context.Context, to *Host) error {
 			return os.NewSyscallError("connect", syscall.EHOSTUNREACH)
 		case both.is(silent) || to.off:
 			w.changed.Wait()
-		case traveled || both.delay() == 0:
+			start = time.Now()
+		case time.Since(start) >= both.delay():
 			return nil
 		default:
-			w.mu.Unlock()
-			select {
-			case <-ctx.Done():
-			case <-time.After(both.delay()):
-			}
-			w.mu.Lock()
-			traveled = true
+			w.wait(&w.changed, start.Add(both.delay()))
 		}
 	}
 }

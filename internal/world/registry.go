@@ -72,6 +72,14 @@ func (r *Registry) Wipe() {
 	r.tags = nil
 }
 
+// SetTag moves a tag without a request, a webhook or a call of OnMove. An empty digest deletes it.
+func (r *Registry) SetTag(repo, tag, digest string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.Harbor.SetTag(repo, tag, digest)
+	r.tags = r.Tags()
+}
+
 // OnMove sets a function that is called for each tag that a request has moved, before the client gets the response.
 // The digest of a deleted tag is empty. Calls come one at a time, and must not block.
 func (r *Registry) OnMove(f func(ref, digest string)) {

@@ -171,6 +171,14 @@ func (w *World) after(d time.Duration, f func()) *time.Timer {
 	})
 }
 
+// wait waits for a change, or until a deadline.
+func (w *World) wait(change *sync.Cond, deadline time.Time) {
+	if !deadline.IsZero() {
+		defer w.after(time.Until(deadline), change.Broadcast).Stop()
+	}
+	change.Wait()
+}
+
 // resume continues whatever has waited for a link or a host.
 func (w *World) resume() {
 	for c := range w.conns {

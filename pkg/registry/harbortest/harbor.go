@@ -66,6 +66,8 @@ type Knobs struct {
 	Open bool
 	// BasicChallenge requires basic authentication instead of a token.
 	BasicChallenge bool
+	// AcceptIncomplete accepts a manifest although the repository lacks what it names.
+	AcceptIncomplete bool
 	// ReadOnly refuses all changes.
 	ReadOnly bool
 	// DeleteRight is the account's right to delete in repositories. Without it Harbor refuses even to cancel

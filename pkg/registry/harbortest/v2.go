@@ -363,7 +363,7 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 			return
 		}
 	}
-	if lacks := p.missing(h.repo(repo)); len(lacks) > 0 {
+	if lacks := p.missing(h.repo(repo)); len(lacks) > 0 && !h.knobs.AcceptIncomplete {
 		h.mu.Unlock()
 		var errs []wireError
 		for _, d := range lacks {
