@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -301,27 +302,14 @@ func (d *delivery) putTag(ctx context.Context) error {
 }
 
 // forgetMissing reports whether the registry refused a manifest because content under it is missing. It then
-// forgets that the content is in the repository, so that the next plan puts it again.
+// forgets that any part of the image is in the repository, so that the next plan checks all of them. The refusal
+// does not name referrers, which may be lost as well.
 func (d *delivery) forgetMissing(err error) bool {
-	var re *registry.Error
-	if !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &re) || errors.As(err, new(*causes.PlatformsRefusedError)) {
+	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
 	}
-	missing := re.Missing
-	if len(missing) == 0 {
-		for digest := range d.blobSizes {
-			missing = append(missing, digest)
-		}
-		for digest := range d.manifests {
-			missing = append(missing, digest)
-		}
-	}
-	for _, digest := range missing {
-		if err := d.site.Store.Forget(d.ref.Repository, digest); err != nil {
-			return false
-		}
-	}
-	return true
+	parts := slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))
+	return d.site.Store.Forget(d.ref.Repository, parts...) == nil
 }
 
 // asSparseError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that
