@@ -1,0 +1,250 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"slices"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+// outage draws how long a fault lasts. The limits lie around the timeouts of raft, of calls and of links.
+func outage(r *rand.Rand) time.Duration {
+	return between(r, 0, pick(r, 2*time.Second, 15*time.Second, 15*time.Second, 90*time.Second))
+}
+
+// fault returns an action that breaks something at a group, waits, and heals it.
+func (s *sim) fault(r *rand.Rand, at *group, lock, what string, inject, heal func()) action {
+	lasts := outage(r)
+	return action{what: fmt.Sprintf("%s for %s", what, lasts), locks: []string{lock}, do: func() {
+		defer s.disturb(at)()
+		inject()
+		s.sleep(lasts)
+		heal()
+	}}
+}
+
+func crashAgent(s *sim, r *rand.Rand) action {
+	t, powerOff := pick(r, s.sites...), r.IntN(2) == 0
+	what := map[bool]string{true: "power off ", false: "kill "}[powerOff] + t.name
+	return s.fault(r, t.group, t.name, what, func() { t.crash(powerOff) }, t.boot)
+}
+
+// crashWhileWriting kills an agent when its registry has carried out a write, and the response is on its way.
+func crashWhileWriting(s *sim, r *rand.Rand) action {
+	t, nth := pick(r, withRegistry(s.sites)...), 1+r.IntN(4)
+	return s.fault(r, t.group, t.name, fmt.Sprintf("kill %s after PUT number %d", t.name, nth), func() {
+		puts := make(chan struct{}, nth)
+		remove := t.registry.AddFault(harbortest.Fault{Match: func(req *http.Request) bool {
+			if req.Method == http.MethodPut {
+				select {
+				case puts <- struct{}{}:
+				default:
+				}
+			}
+			return false
+		}})
+		defer remove()
+		timeout, cancel := s.call()
+		defer cancel()
+		for range nth {
+			select {
+			case <-puts:
+			case <-timeout.Done():
+			}
+		}
+		t.crash(false)
+	}, t.boot)
+}
+
+func restartAgent(s *sim, r *rand.Rand) action {
+	t := pick(r, s.sites...)
+	return s.fault(r, t.group, t.name, "stop "+t.name, func() {
+		p := t.running()
+		t.readResent()
+		p.stop()
+		select {
+		case <-p.stopped:
+		case <-time.After(time.Minute):
+			s.fail("bounded: %s has not stopped within a minute", t.name)
+		}
+	}, t.boot)
+}
+
+func stopRegistry(s *sim, r *rand.Rand) action {
+	t := pick(r, withRegistry(s.sites)...)
+	return s.fault(r, t.group, t.name+" registry", "stop the registry of "+t.name, t.registry.Stop, t.registry.Start)
+}
+
+func breakUplink(s *sim, r *rand.Rand) action {
+	g := pick(r, s.groups[1:]...)
+	how, inject := breakage(r, g.uplink)
+	return s.fault(r, g, g.path+" link", "the link down to "+g.path+" "+how, inject, g.uplink.Heal)
+}
+
+// isolateMember breaks the link from a member to all other members, to one of them, or to everything.
+func isolateMember(s *sim, r *rand.Rand) action {
+	t := pick(r, s.sites...)
+	for range 3 {
+		if len(t.group.sites) == 1 {
+			t = pick(r, s.sites...)
+		}
+	}
+	others := pick(r, t.group.path, t.group.path, pick(r, t.group.sites...).name, world.Anywhere)
+	if others == t.name || len(t.group.sites) == 1 {
+		others = world.Anywhere
+	}
+	link := s.world.Link(t.name, others)
+	how, inject := breakage(r, link)
+	return s.fault(r, t.group, t.name+" link", "the link from "+t.name+" to "+others+" "+how, inject, link.Heal)
+}
+
+func breakage(r *rand.Rand, l *world.Link) (how string, inject func()) {
+	switch r.IntN(6) {
+	case 0:
+		return "is silent in this direction", l.Forward.Silence
+	case 1:
+		return "is silent in the other direction", l.Back.Silence
+	case 2, 3:
+		return "is silent", l.Silence
+	}
+	return "is cut", l.Cut
+}
+
+// slowUplink is no excuse to send anything twice.
+func slowUplink(s *sim, r *rand.Rand) action {
+	g, kbit, delay := pick(r, s.groups[1:]...), pick[int64](r, 64, 256), between(r, 0, time.Second)
+	lasts := between(r, 10*time.Second, 2*time.Minute)
+	what := fmt.Sprintf("the link down to %s has %d kbit/s and a delay of %s for %s", g.path, kbit, delay, lasts)
+	return action{what: what, locks: []string{g.path + " rate"}, do: func() {
+		g.uplink.Shape(kbit*world.Kbit, delay)
+		s.sleep(lasts)
+		g.uplink.Shape(g.rate, g.delay)
+	}}
+}
+
+func wipeRegistry(s *sim, r *rand.Rand) action {
+	t, lasts := pick(r, withRegistry(s.sites)...), pick(r, 0, outage(r))
+	return action{
+		what:  fmt.Sprintf("wipe the registry of %s, and start it after %s", t.name, lasts),
+		locks: []string{t.name + " registry"},
+		do:    func() { t.lose(false, true, lasts) },
+	}
+}
+
+// loseAgentData takes the disk of one member of a group at a time, since no group survives the loss of its majority.
+// A group of one below headquarters is founded again.
+func loseAgentData(s *sim, r *rand.Rand) action {
+	t, lasts := pick(r, s.sites...), outage(r)
+	if len(t.group.sites) == 1 && t.group.parent == nil {
+		t = pick(r, s.sites[1:]...)
+	}
+	return action{
+		what:  fmt.Sprintf("lose the data of the agent %s, and start it after %s", t.name, lasts),
+		locks: []string{t.name, t.group.path + " data"},
+		do:    func() { t.lose(true, false, lasts) },
+	}
+}
+
+// lose destroys the data of a site's agent, of its registry, or both. It returns when the site has recovered.
+func (t *site) lose(agentData, content bool, lasts time.Duration) {
+	s := t.s
+	s.locked(func() { t.closed++ })
+	defer s.locked(func() { t.closed-- })
+	s.until("no push at "+t.name+" is unpublished", func() (err error) {
+		s.locked(func() { err = unless(t.clients == 0, "%d are", t.clients) })
+		return err
+	})
+	if content && !t.wipe() {
+		s.say("the registry of %s is not wiped, since it has the last copy of an image", t.name)
+		content = false
+	}
+	defer s.disturb(t.group)()
+	var oldID string
+	if agentData {
+		s.until(t.name+" has a vote", func() (err error) { oldID, err = t.voterID(); return err })
+		t.crash(true)
+		s.must(os.RemoveAll(t.dataDir()))
+		t.forget()
+	}
+	if s.sleep(lasts); content {
+		t.registry.Start()
+	}
+	if agentData {
+		t.boot()
+		s.until(t.name+" has a vote again", func() error {
+			id, err := t.voterID()
+			return errors.Join(err, unless(id != oldID, "the group has only its old disk"))
+		})
+	}
+	if t.group.parent == nil {
+		s.sleep(aftermath / 2) // until the agent has noticed the loss, its reports are old
+		s.until(t.name+" is synced again", func() error { return s.reportedSynced(t) })
+	}
+}
+
+// wipe stops the registry and removes its content, unless that would destroy the last copy of an image.
+func (t *site) wipe() (done bool) {
+	s := t.s
+	s.still(func() {
+		s.locked(func() {
+			if done = !t.hasLastCopy(); done {
+				t.wiped = time.Now()
+				for _, f := range s.refs {
+					f.lost[t] = f.lost[t] || t.shows(f) != ""
+				}
+			}
+		})
+		if done {
+			// From now on a wipe can fall between a blob and its manifest, which only the registry can notice.
+			t.registry.Turn(func(k *harbortest.Knobs) { k.AcceptIncomplete = false })
+			t.registry.Stop()
+			t.registry.Wipe()
+			s.say("the registry of %s is wiped", t.name)
+		}
+	})
+	return done
+}
+
+// forget notes that the site has lost its memory. If it is a whole group and has followed a fallback parent, its own
+// parent may be behind that one, and nothing can tell it so.
+func (t *site) forget() {
+	if t.group.fallback && len(t.group.sites) == 1 {
+		t.s.locked(func() {
+			for _, f := range t.s.refs {
+				f.reached[t] = 0
+			}
+		})
+	}
+}
+
+// voterID returns the ID under which the site has a vote in its group.
+func (t *site) voterID() (string, error) {
+	resp, err := ask(t.group, (*process).Members, &adminv1.MembersRequest{})
+	i := slices.IndexFunc(resp.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == t.name && m.GetVoter() })
+	if i < 0 {
+		return "", fmt.Errorf("it has none: %v, %v", resp, err)
+	}
+	return resp.GetMembers()[i].GetId(), nil
+}
+
+// deleteBelow deletes a tag below headquarters by hand. The agent must put it back.
+func deleteBelow(s *sim, r *rand.Rand) action {
+	t, name := pick(r, withRegistry(s.sites[len(s.hq().sites):])...), pick(r, movingRefs...)
+	return action{what: "delete " + name + " at " + t.name, do: func() {
+		f := s.ref(name)
+		s.still(func() {
+			if t.shows(f) != "" {
+				s.locked(func() { f.lost[t] = true })
+				t.registry.SetTag(f.repo, f.tag, "")
+			}
+		})
+	}}
+}

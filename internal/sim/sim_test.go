@@ -1,0 +1,205 @@
+package sim
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/ramdisk"
+	"github.com/fanout-io/fanout/internal/world"
+)
+
+var (
+	seeds   = flag.String("sim.seed", "1", "seeds to run, such as 7, 1-100 or 3,5")
+	length  = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
+	stall   = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
+	verbose = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
+)
+
+// actions lists everything that can happen in a run. A new feature adds a row.
+var actions = []struct {
+	// perHour is how often the action begins on average.
+	perHour int
+	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
+	draw func(*sim, *rand.Rand) action
+}{
+	{100, pushNew}, {120, pushAgain}, {40, pushBack}, {25, pushRivals}, {25, publishAndLose},
+	{40, unpublish}, {20, deleteInRegistry}, {60, release},
+
+	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
+	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow},
+	{60, breakUplink}, {30, slowUplink}, {50, isolateMember},
+}
+
+// action is one line of a schedule.
+type action struct {
+	at   time.Duration
+	what string
+	// locks name what the action needs for itself, such as a ref or a site. It waits until they are free.
+	locks []string
+	// do returns when a change is in the catalog, or when a fault has been healed.
+	do func()
+}
+
+func TestMain(m *testing.M) { os.Exit(ramdisk.Tests{M: m}.Run()) }
+
+// TestSim runs the seeds of the flag -sim.seed.
+func TestSim(t *testing.T) {
+	list, err := parseSeeds(*seeds)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, seed := range list {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			repeat := fmt.Sprintf("make sim SEED=%d DURATION=%s", seed, *length)
+			simulate(t, seed, repeat, func(s *sim) {
+				s.drawTree(rand.New(rand.NewPCG(seed, 1)))
+				schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+				s.start()
+				s.watch()
+				s.play(schedule)
+				s.converge()
+				s.checkQuietLinks()
+			})
+		})
+	}
+}
+
+// simulate calls f with an empty tree in virtual time. If the run fails, it prints what is needed to repeat it.
+func simulate(t *testing.T, seed uint64, repeat string, f func(*sim)) {
+	outer, alive := t, watchdog(t, repeat)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSim(t, seed)
+		defer s.report(outer, repeat)
+		defer s.stop()
+		s.background.Go(func() {
+			for ; ; s.sleep(100 * time.Millisecond) {
+				alive.Store(true)
+			}
+		})
+		var run sync.WaitGroup
+		run.Go(func() { f(s) }) // so that fail can end it
+		run.Wait()
+	})
+}
+
+// watchdog ends the process with the stacks of all goroutines if the result is not set for -sim.stall.
+func watchdog(t *testing.T, repeat string) *atomic.Bool {
+	alive, tick := new(atomic.Bool), time.NewTicker(*stall)
+	go func() {
+		defer tick.Stop()
+		for {
+			select {
+			case <-t.Context().Done():
+				return
+			case <-tick.C:
+			}
+			if !alive.Swap(false) {
+				debug.SetTraceback("all")
+				panic("virtual time stands still: look for a goroutine that waits for a mutex or spins; to repeat: " + repeat)
+			}
+		}
+	}()
+	return alive
+}
+
+// drawTree makes headquarters, two provinces and two or three cities.
+func (s *sim) drawTree(r *rand.Rand) {
+	s.tls = r.IntN(4) == 0
+	spec := func(chanceOfThree int) groupSpec {
+		g := groupSpec{
+			registries: 1, harbor: r.IntN(3) == 0, secrets: r.IntN(2) == 0, spool: pick[int64](r, 1<<30, 1<<30, 1<<20),
+			rate: pick[int64](r, 1, 4, 20) * world.Mbit, delay: between(r, 5*time.Millisecond, 100*time.Millisecond),
+		}
+		if r.IntN(100) < chanceOfThree {
+			g.witness = r.IntN(2) == 0
+			g.registries = map[bool]int{true: 2, false: 3}[g.witness]
+		}
+		return g
+	}
+	hq := s.addGroup(nil, "hq", spec(85))
+	north, south := s.addGroup(hq, "north", spec(70)), s.addGroup(hq, "south", spec(0))
+	for i, province := range []*group{north, south, north}[:2+r.IntN(2)] {
+		city := spec(10)
+		city.fallback = r.IntN(3) == 0
+		s.addGroup(province, fmt.Sprint("city", i+1), city)
+	}
+}
+
+// drawSchedule returns the actions of a run in their order.
+func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []action) {
+	for _, row := range actions {
+		r := rand.New(rand.NewPCG(r.Uint64(), 0)) // so that a new row changes no other
+		perHour := float64(row.perHour) * pick(r, 0.0, 1, 1, 1, 2)
+		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }
+		for at := time.Duration(0); perHour > 0; {
+			if at += next(); at >= length {
+				break
+			}
+			a := row.draw(s, rand.New(rand.NewPCG(r.Uint64(), 0)))
+			a.at = at.Round(time.Millisecond)
+			schedule = append(schedule, a)
+		}
+	}
+	slices.SortStableFunc(schedule, func(a, b action) int { return cmp.Compare(a.at, b.at) })
+	s.schedule = schedule
+	return schedule
+}
+
+// play runs a schedule, and returns when all its actions have ended. An action that still waits for its locks when
+// the time is over is left out.
+func (s *sim) play(schedule []action) {
+	start := time.Now()
+	var running sync.WaitGroup
+	defer running.Wait()
+	for i, a := range schedule {
+		s.sleep(time.Until(start.Add(a.at)))
+		running.Go(func() {
+			for !s.tryLock(a.locks...) {
+				if s.sleep(time.Second); time.Since(start) > *length {
+					return
+				}
+			}
+			defer s.unlock(a.locks...)
+			s.say("#%d begins: %s", i, a.what)
+			a.do()
+			s.say("#%d has ended", i)
+		})
+	}
+}
+
+func parseSeeds(text string) (list []uint64, err error) {
+	for part := range strings.SplitSeq(text, ",") {
+		from, to, isRange := strings.Cut(part, "-")
+		if !isRange {
+			to = from
+		}
+		first, err1 := strconv.ParseUint(from, 10, 63)
+		last, err2 := strconv.ParseUint(to, 10, 63)
+		if err1 != nil || err2 != nil || last < first || last-first > 100_000 {
+			return nil, fmt.Errorf("%q is not a seed or a range of at most 100,000 seeds, such as 7 or 1-100", part)
+		}
+		for seed := first; seed <= last; seed++ {
+			list = append(list, seed)
+		}
+	}
+	return list, nil
+}
+
+func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
+
+func between(r *rand.Rand, least, most time.Duration) time.Duration {
+	return (least + time.Duration(r.Int64N(int64(most-least)))).Round(time.Millisecond)
+}

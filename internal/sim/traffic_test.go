@@ -1,0 +1,165 @@
+package sim
+
+import (
+	"bufio"
+	"math/rand/v2"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// What a link carries besides blobs: heartbeats, questions of the checks, handshakes, and records with manifests.
+const (
+	overheadPerSecond = 300
+	overheadPerImage  = 8 << 10
+	overheadPerFault  = 32 << 10
+)
+
+// aftermath is how long a fault may still disturb transfers after it was healed.
+const aftermath = time.Minute
+
+// traffic is the account of the bytes that come down to a group.
+type traffic struct {
+	links   []*world.Link
+	allowed int64           // without the overhead per second, and without what agents count as sent again
+	resent  int64           // what agents have counted
+	blobs   map[string]bool // that are part of allowed
+	faults  int             // that can disturb the group's transfers now
+}
+
+func (a *traffic) carried() (bytes int64) {
+	for _, l := range a.links {
+		bytes += l.Forward.Bytes()
+	}
+	return bytes
+}
+
+// allowImage lets each new blob of an image cross the group's link once, and once more for each active fault.
+// s.mu is held.
+func (g *group) allowImage(img *image) {
+	a := &g.traffic
+	if !g.demands(img.repo) {
+		return
+	}
+	if a.blobs == nil {
+		a.blobs = map[string]bool{}
+	}
+	a.allowed += overheadPerImage
+	for digest, content := range img.blobs {
+		if !a.blobs[digest] {
+			a.blobs[digest] = true
+			a.allowed += framed(content) * int64(1+a.faults)
+		}
+	}
+}
+
+// framed returns the size of a blob with the headers of the protocols.
+func framed(content []byte) int64 { return int64(len(content))*102/100 + 512 }
+
+// disturb notes a fault at a group, until the result is called. The fault may lose what the group, or one above or
+// below it, is still receiving. So each blob that one of their registries lacks may cross their link once more.
+func (s *sim) disturb(at *group) (healed func()) {
+	each := func(f func(*group)) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, g := range s.groups {
+			if g.covers(at.path) || at.covers(g.path) {
+				f(g)
+			}
+		}
+	}
+	each(func(g *group) {
+		g.traffic.faults++
+		g.traffic.allowed += overheadPerFault
+		for _, content := range s.lacking(g) {
+			g.traffic.allowed += framed(content)
+		}
+	})
+	return func() { time.AfterFunc(aftermath, func() { each(func(g *group) { g.traffic.faults-- }) }) }
+}
+
+// lacking returns the blobs that a group demands, and that one of its registries lacks. s.mu is held.
+func (s *sim) lacking(g *group) map[string][]byte {
+	blobs := map[string][]byte{}
+	for _, t := range withRegistry(g.sites) {
+		for _, img := range s.images {
+			for digest, content := range img.blobs {
+				if _, ok := t.registry.Content(img.repo, digest); !ok && g.demands(img.repo) {
+					blobs[digest] = content
+				}
+			}
+		}
+	}
+	return blobs
+}
+
+// readResent reads how many bytes the agent has counted as received twice.
+func (t *site) readResent() {
+	p, sum := t.running(), int64(0)
+	transport := p.Env.Transport()
+	transport.DisableKeepAlives, transport.DisableCompression = true, true
+	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + "/metrics")
+	if err != nil {
+		return // it is down
+	}
+	defer resp.Body.Close()
+	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
+		if name, value, _ := strings.Cut(lines.Text(), " "); strings.HasPrefix(name, "fanout_transfer_resent_bytes_total") {
+			n, err := strconv.ParseFloat(value, 64)
+			t.s.must(err)
+			sum += int64(n)
+		}
+	}
+	t.s.locked(func() {
+		t.group.traffic.resent += max(sum-p.resent, 0)
+		p.resent = max(sum, p.resent)
+	})
+}
+
+// excess returns how many of the bytes that came down to a group have no explanation. If it is negative, that many
+// more are allowed.
+func (s *sim) excess(g *group) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := &g.traffic
+	return a.carried() - a.allowed - a.resent*102/100 - int64((aftermath+time.Since(s.began)).Seconds())*overheadPerSecond
+}
+
+// checkLinks checks that no link has carried more than its account allows.
+func (s *sim) checkLinks() {
+	for _, g := range s.groups[1:] {
+		if s.excess(g) <= 0 {
+			continue
+		}
+		for _, t := range g.sites {
+			t.readResent()
+		}
+		if excess := s.excess(g); excess > 0 {
+			s.violated("once per link: %d of the %d bytes that came down to %s have no explanation",
+				excess, g.traffic.carried(), g.path)
+		}
+	}
+}
+
+// checkQuietLinks closes the accounts, in which faults have left room. Then it pushes one new layer to two
+// repositories, so that a second crossing of any link exceeds its account.
+func (s *sim) checkQuietLinks() {
+	s.sleep(aftermath)
+	s.converge()
+	for _, g := range s.groups[1:] {
+		excess := s.excess(g)
+		s.locked(func() { g.traffic.allowed += excess + overheadPerFault })
+	}
+	r, layer := rand.New(rand.NewPCG(0, 0)), registrytest.Bytes(0, 400<<10)
+	for _, f := range []*ref{s.ref("app/quiet:v1"), s.ref("app/quiet-too:v1")} {
+		part := registrytest.NewImage(r.Uint64(), layer)
+		img := &image{repo: f.repo, blobs: map[string][]byte{}}
+		img.top = img.add(part)
+		s.publish(r, f, s.register(img))
+	}
+	s.converge()
+}

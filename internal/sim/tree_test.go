@@ -1,0 +1,339 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/agent"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+const (
+	fabricPort = 7400
+	raftPort   = 7401
+	httpPort   = 7402
+)
+
+// groupSpec is the shape of a group.
+type groupSpec struct {
+	registries int
+	witness    bool
+	harbor     bool // else plain registries
+	secrets    bool // it subscribes to secret/**, too
+	fallback   bool // headquarters is its fallback parent
+	spool      int64
+	rate       int64 // of the link to the parent
+	delay      time.Duration
+}
+
+type group struct {
+	groupSpec
+	path     string
+	parent   *group
+	children []*group
+	sites    []*site
+	uplink   *world.Link // Forward is the way down
+	traffic  traffic
+}
+
+// site is an agent and its registry, each on a host of its own.
+type site struct {
+	s        *sim
+	name     string
+	group    *group
+	host     *world.Host
+	registry *world.Registry // nil at a witness
+
+	agent *process // the latest one
+	boots int
+
+	clients int       // how many changes that were made at its registry are not in the catalog yet
+	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
+	wiped   time.Time // when its registry last lost all content
+}
+
+// process is one run of an agent.
+type process struct {
+	*world.Process
+	adminv1.AdminServiceClient
+	dataDir string
+	stop    func() // begins a clean stop
+	stopped chan struct{}
+	resent  int64 // the last reading of its counter
+}
+
+func (s *sim) hq() *group { return s.groups[0] }
+
+func (s *sim) addGroup(parent *group, name string, spec groupSpec) *group {
+	g := &group{groupSpec: spec, path: name, parent: parent}
+	if g.spool == 0 {
+		g.spool = 1 << 30
+	}
+	if parent != nil {
+		g.path = path.Join(parent.path, name)
+		parent.children = append(parent.children, g)
+		g.uplink = s.world.Link(parent.path, g.path)
+		g.traffic.links = []*world.Link{g.uplink}
+		if g.fallback {
+			g.traffic.links = append(g.traffic.links, s.world.Link(s.hq().path, g.path))
+		}
+		for _, l := range g.traffic.links {
+			l.Shape(g.rate, g.delay)
+		}
+	}
+	s.groups = append(s.groups, g)
+	for i := range spec.registries {
+		s.addSite(g, fmt.Sprintf("%s-%c", name, 'a'+i)).addRegistry()
+	}
+	if spec.witness {
+		s.addSite(g, name+"-w")
+	}
+	return g
+}
+
+func (s *sim) addSite(g *group, name string) *site {
+	site := &site{s: s, name: name, group: g, host: s.world.Host(name, g.path)}
+	s.sites, g.sites = append(s.sites, site), append(g.sites, site)
+	return site
+}
+
+func (t *site) addRegistry() {
+	cfg := harbortest.Config{Knobs: world.Plain, HookURL: "http://" + t.host.Addr(httpPort) + "/hooks/harbor"}
+	if t.group.harbor {
+		cfg.Knobs = harbortest.Knobs{DeleteRight: true, ArtifactRight: true}
+	}
+	cfg.Knobs.AcceptIncomplete = true // so that only the agent keeps images complete
+	t.registry = t.s.world.Host(t.name+"-registry", "registries").Registry(cfg)
+	if t.group.parent == nil {
+		for _, project := range []string{"app", "prod", "secret"} {
+			t.registry.SetProject(project, harbortest.Project{})
+		}
+	}
+	t.registry.OnMove(t.checkMove)
+}
+
+// withRegistry returns the sites that are no witnesses.
+func withRegistry(sites []*site) []*site {
+	return slices.DeleteFunc(slices.Clone(sites), func(t *site) bool { return t.registry == nil })
+}
+
+// demands reports whether the group or one below it subscribes to a repository. Then its registries get it.
+func (g *group) demands(repo string) bool {
+	return g.parent == nil || g.secrets || !strings.HasPrefix(repo, "secret/") ||
+		slices.ContainsFunc(g.children, func(c *group) bool { return c.demands(repo) })
+}
+
+// covers reports whether a path is that of the group, or of one below it.
+func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
+
+func (g *group) addresses(port int) string {
+	var list []string
+	for _, t := range g.sites {
+		list = append(list, fmt.Sprintf("%q", t.host.Addr(port)))
+	}
+	return "[" + strings.Join(list, ", ") + "]"
+}
+
+// config returns the configuration file of the site. All timeouts are those of production, except for the sweep.
+func (t *site) config(dataDir string) string {
+	var b strings.Builder
+	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	g := t.group
+	line("site: %s\ngroup: %s\ndataDir: %s", t.name, g.path, dataDir)
+	line("limits: {spool: %dKiB}\nsweep: {interval: 1m}\nhttp: {listen: %q}", g.spool>>10, t.host.Addr(httpPort))
+	line("raft:\n  listen: %q\n  members:", t.host.Addr(raftPort))
+	for _, member := range g.sites {
+		line("    %s: %q", member.name, member.host.Addr(raftPort))
+	}
+	line("fabric:\n  listen: %q", t.host.Addr(fabricPort))
+	if g.parent == nil {
+		line("publish: {deletes: propagate}")
+	} else {
+		line("  parents: %s", g.parent.addresses(fabricPort))
+	}
+	if g.fallback {
+		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
+	}
+	if g.parent != nil && !g.secrets {
+		line(`subscribe: {repositories: ["app/**", "prod/**"]}`)
+	}
+	switch {
+	case t.registry == nil:
+		line("registry: {type: none}")
+	case g.harbor:
+		line("registry: {type: harbor, url: %q, username: %q, passwordFile: %s/password}",
+			t.registry.URL, t.registry.Username(), t.s.dir)
+	default:
+		line("registry: {type: oci, url: %q, username: fanout, passwordFile: %s/password}", t.registry.URL, t.s.dir)
+	}
+	if t.s.tls {
+		line("tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: sim.example}",
+			filepath.Join(t.s.dir, t.name))
+	}
+	return b.String()
+}
+
+// start starts all agents, and returns when headquarters reports that all are synced.
+func (s *sim) start() {
+	s.must(os.WriteFile(filepath.Join(s.dir, "password"), []byte(s.sites[0].registry.Password()), 0o600))
+	ca := filepath.Join(s.dir, "ca")
+	if s.tls {
+		s.must(identity.InitCA(ca, "sim.example"))
+	}
+	for _, t := range s.sites {
+		if s.tls {
+			id := identity.ID{Group: t.group.path, Site: t.name}
+			s.must(identity.Issue(ca, id, identity.IssueOptions{OutDir: filepath.Join(s.dir, t.name)}))
+		}
+		t.boot()
+	}
+	s.stageReleases()
+	s.until("all sites are synced", s.synced)
+	s.say("all sites are synced")
+}
+
+// dataDir is the directory of the site's current or next agent.
+func (t *site) dataDir() string { return filepath.Join(t.s.dir, t.name, fmt.Sprint(t.boots)) }
+
+// boot starts the agent.
+func (t *site) boot() {
+	s := t.s
+	t.host.PowerOn()
+	p := &process{Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{})}
+	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
+	s.must(err)
+	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return p.Env.Dial(ctx, "unix", cfg.Fabric.Socket)
+		}))
+	s.must(err)
+	a, err := agent.New(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})
+	if err != nil {
+		conn.Close()
+		s.fail("%s does not start: %v", t.name, err)
+	}
+	ctx, stop := context.WithCancel(s.ctx)
+	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop
+	s.background.Go(func() {
+		defer close(p.stopped)
+		defer conn.Close()
+		if err := a.Run(ctx); ctx.Err() == nil {
+			s.violated("convergent: the agent of %s has stopped by itself: %v", t.name, err)
+		}
+	})
+	select {
+	case <-a.Serving():
+	case <-p.stopped:
+	}
+	s.locked(func() { t.agent = p })
+}
+
+func (t *site) logger() *slog.Logger {
+	opts := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		switch a.Key {
+		case slog.TimeKey:
+			return slog.String(a.Key, time.Now().UTC().Format(clock))
+		case "group":
+			return slog.Attr{}
+		}
+		return a
+	}}
+	if *verbose {
+		opts.Level = slog.LevelDebug
+	}
+	return slog.New(slog.NewTextHandler(t.s, opts)).With("boot", t.boots)
+}
+
+// running returns the site's latest agent. Calls fail if it has ended.
+func (t *site) running() (p *process) {
+	t.s.locked(func() { p = t.agent })
+	return p
+}
+
+// crash ends the agent without a chance to do anything. Its goroutines can't be killed, so they are cut off from
+// the network, and the next agent gets a copy of the files as they are now. With powerOff its peers get no reset.
+func (t *site) crash(powerOff bool) {
+	p := t.running()
+	t.readResent()
+	t.s.still(func() {
+		t.boots++
+		t.s.must(os.CopyFS(t.dataDir(), os.DirFS(p.dataDir)))
+		if powerOff {
+			t.host.PowerOff()
+		}
+		p.Kill()
+		p.stop()
+	})
+	t.s.say("%s has crashed", t.name)
+}
+
+// call returns a context for a call to an agent.
+func (s *sim) call() (context.Context, func()) { return context.WithTimeout(s.ctx, 15*time.Second) }
+
+// ask calls the members of a group in turn until one succeeds, and returns the last error.
+func ask[Request, Response any](
+	g *group, method func(*process, context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
+) (resp Response, err error) {
+	for _, t := range g.sites {
+		ctx, cancel := t.s.call()
+		resp, err = method(t.running(), ctx, req)
+		if cancel(); err == nil {
+			break
+		}
+	}
+	return resp, err
+}
+
+// all turns a method with a stream into one that returns all its messages.
+func all[Request, Response any](
+	method func(*process, context.Context, Request, ...grpc.CallOption) (grpc.ServerStreamingClient[Response], error),
+) func(*process, context.Context, Request, ...grpc.CallOption) ([]*Response, error) {
+	return func(p *process, ctx context.Context, req Request, _ ...grpc.CallOption) (list []*Response, err error) {
+		stream, err := method(p, ctx, req)
+		for err == nil {
+			var next *Response
+			if next, err = stream.Recv(); err == nil {
+				list = append(list, next)
+			}
+		}
+		if err == io.EOF {
+			return list, nil
+		}
+		return nil, err
+	}
+}
+
+// root returns the member that leads a group.
+func (s *sim) root(g *group) (root *site) {
+	s.until(g.path+" has a root", func() error {
+		resp, err := ask(g, (*process).Members, &adminv1.MembersRequest{})
+		for _, m := range resp.GetMembers() {
+			if m.GetRole() == "root" {
+				root = s.site(m.GetSite())
+			}
+		}
+		return unless(root != nil, "it has none: %v", err)
+	})
+	return root
+}
+
+func (s *sim) site(name string) *site {
+	return s.sites[slices.IndexFunc(s.sites, func(t *site) bool { return t.name == name })]
+}

@@ -1,0 +1,293 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// movingRefs are the tags that are pushed many times, and deleted.
+var movingRefs = []string{"app/web:latest", "app/web:beta", "app/api:latest", "secret/keys:latest"}
+
+// onRef returns an action on one of the moving tags.
+func (s *sim) onRef(r *rand.Rand, what string, do func(*ref)) action {
+	name := pick(r, movingRefs...)
+	return action{what: fmt.Sprintf(what, name), locks: []string{name}, do: func() { do(s.ref(name)) }}
+}
+
+func pushNew(s *sim, r *rand.Rand) action {
+	name := fmt.Sprintf("%s:v%d", pick(r, "app/web", "app/db", "secret/keys"), r.Uint32())
+	return action{what: "push the new tag " + name, do: func() {
+		f := s.ref(name)
+		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+	}}
+}
+
+func pushAgain(s *sim, r *rand.Rand) action {
+	times := pick(r, 1, 1, 3)
+	return s.onRef(r, fmt.Sprintf("push %d new images to %%s", times), func(f *ref) {
+		for range times {
+			s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		}
+	})
+}
+
+func pushBack(s *sim, r *rand.Rand) action {
+	return s.onRef(r, "push an earlier image to %s", func(f *ref) {
+		var img *image
+		if s.locked(func() { img = s.images[pick(r, f.values[s.hq()]...)] }); img != nil {
+			s.pushOrPublish(r, f, img)
+		}
+	})
+}
+
+// pushRivals pushes two images to one tag at two registries. Either may win, but the later one must not be lost
+// in silence. A person then keeps the winner.
+func pushRivals(s *sim, r *rand.Rand) action {
+	apart := between(r, 0, 4*time.Second)
+	return s.onRef(r, "push rivals to %s, "+apart.String()+" apart", func(f *ref) {
+		if s.hq().registries < 2 {
+			return
+		}
+		at, leave := s.enter(r, f, 2)
+		defer leave()
+		first, second := s.newImage(r, f, layerSize(r)), s.newImage(r, f, layerSize(r))
+		defer s.keep(first.top.Digest)()
+		defer s.keep(second.top.Digest)()
+		for _, img := range []*image{first, second, first} { // both orders
+			s.expect(f, img.top.Digest, s.groups...)
+		}
+		at[0].push(f, first)
+		s.sleep(apart)
+		at[1].push(f, second)
+		winner, listed := "", false
+		s.until("headquarters agrees on "+f.name, func() error {
+			winner = at[0].shows(f)
+			return errors.Join(unless(at[1].shows(f) == winner, "the registries differ"), s.inCatalog(f, winner))
+		})
+		s.say("%s wins at %s", short(winner), f.name)
+		s.expect(f, winner, s.groups...)
+		s.until("the conflict over "+f.name+" is settled", func() error {
+			losers, err := s.losers(f)
+			if err != nil {
+				return err
+			}
+			if listed = listed || slices.Contains(losers, second.top.Digest); len(losers) > 0 {
+				req := &adminv1.SettleConflictRequest{Ref: f.name, Keep: winner}
+				_, err = ask(s.hq(), (*process).SettleConflict, req)
+			}
+			return err
+		})
+		if winner != second.top.Digest && !listed {
+			s.fail("durable: the later push to %s has lost, and no conflict is listed", f.name)
+		}
+		s.settle(f)
+	})
+}
+
+// publishAndLose destroys the site at which an image was published, right after publish has succeeded.
+func publishAndLose(s *sim, r *rand.Rand) action {
+	a := s.onRef(r, "publish %s, then lose that machine and its registry", func(f *ref) {
+		at := s.publish(r, f, s.newImage(r, f, layerSize(r)))
+		if len(s.hq().sites) > 1 && s.tryLock(at.name, at.name+" registry") {
+			defer s.unlock(at.name, at.name+" registry")
+			at.lose(true, true, between(r, 0, 20*time.Second))
+		}
+	})
+	a.locks = append(a.locks, "hq data")
+	return a
+}
+
+func unpublish(s *sim, r *rand.Rand) action {
+	undo, after, what := r.IntN(2) == 0, between(r, 0, 20*time.Second), "unpublish %s"
+	if undo {
+		what += ", and undo that after " + after.String()
+	}
+	return s.onRef(r, what, func(f *ref) {
+		was := s.current(f)
+		if was == "" {
+			return
+		}
+		defer s.keep(was)()
+		s.expect(f, "", s.groups...)
+		s.until("unpublish "+f.name, func() error {
+			_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: f.name})
+			return err
+		})
+		if s.settle(f); !undo {
+			return
+		}
+		s.sleep(after)
+		s.expect(f, was, s.groups...)
+		s.until("undo "+f.name, func() error {
+			_, err := ask(s.hq(), (*process).Undo, &adminv1.UndoRequest{Ref: f.name})
+			return unless(err == nil || s.inCatalog(f, was) == nil, "%v", err) // an earlier attempt may have worked
+		})
+		s.settle(f)
+	})
+}
+
+// deleteInRegistry deletes a tag at headquarters. As in Harbor there is no webhook, so a sweep must find it.
+func deleteInRegistry(s *sim, r *rand.Rand) action {
+	return s.onRef(r, "delete %s in a registry of headquarters", func(f *ref) {
+		at, leave := s.enter(r, f, 1)
+		defer leave()
+		// An agent that has not seen the tag yet can't tell a deletion from a delivery that is still to come.
+		s.until(at[0].name+" is synced", func() error { return s.reportedSynced(at[0]) })
+		defer s.keep(s.current(f))()
+		s.expect(f, "", s.groups...)
+		s.say("%s is deleted at %s", f.name, at[0].name)
+		at[0].registry.SetTag(f.repo, f.tag, "")
+		s.settle(f)
+	})
+}
+
+// enter waits for n registries of headquarters that are open to clients and show a ref's current value. They lose
+// no data until leave is called, since fanout promises nothing for a push that is not published yet.
+func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
+	sites := withRegistry(s.hq().sites)
+	r.Shuffle(len(sites), func(i, j int) { sites[i], sites[j] = sites[j], sites[i] })
+	s.until("registries of headquarters show "+f.name, func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool { return t.closed > 0 || t.shows(f) != f.last(s.hq()) })
+		if len(at) < n {
+			return fmt.Errorf("only %d of them do", len(at))
+		}
+		at = at[:n]
+		for _, t := range at {
+			t.clients++
+		}
+		return nil
+	})
+	return at, func() {
+		s.locked(func() {
+			for _, t := range at {
+				t.clients--
+			}
+		})
+	}
+}
+
+// push pushes an image as a client does, the tag last. It tries again until the registry has accepted it.
+func (t *site) push(f *ref, img *image) {
+	s, c := t.s, t.registry.Client()
+	defer c.CloseIdle()
+	s.until("push to "+t.name, func() error {
+		for _, digest := range slices.Sorted(maps.Keys(img.blobs)) {
+			if _, err := c.PushBlob(s.ctx, f.repo, digest, registrytest.Whole(img.blobs[digest])); err != nil {
+				return err
+			}
+		}
+		for _, m := range slices.Concat(img.parts, img.signed) {
+			if err := c.PutManifest(s.ctx, f.repo, m.Digest, m); err != nil {
+				return err
+			}
+		}
+		return c.PutManifest(s.ctx, f.repo, f.tag, img.top)
+	})
+	s.say("%s is pushed to %s as %s", short(img.top.Digest), t.name, f.name)
+}
+
+// audience returns the groups that show a push to a ref.
+func (s *sim) audience(f *ref) []*group {
+	if strings.HasPrefix(f.repo, stagedProject) {
+		return s.groups[:1]
+	}
+	return s.groups
+}
+
+func (s *sim) pushOrPublish(r *rand.Rand, f *ref, img *image) {
+	if r.IntN(3) == 0 {
+		s.publish(r, f, img)
+		return
+	}
+	at, leave := s.enter(r, f, 1)
+	defer leave()
+	s.expect(f, img.top.Digest, s.audience(f)...)
+	at[0].push(f, img)
+	s.settle(f)
+}
+
+// publish pushes an image and confirms it with the command publish. It returns the site of the push.
+func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
+	at, leave := s.enter(r, f, 1)
+	defer leave()
+	s.expect(f, img.top.Digest, s.audience(f)...)
+	pushed := time.Now()
+	at[0].push(f, img)
+	s.until("publish "+f.name+" at "+at[0].name, func() error {
+		ctx, cancel := s.call()
+		defer cancel()
+		progress, err := all((*process).Publish)(at[0].running(), ctx, &adminv1.PublishRequest{Ref: f.name})
+		if err != nil {
+			return err
+		}
+		done := progress[len(progress)-1]
+		if done.GetDigest() != img.top.Digest {
+			s.fail("durable: %s was pushed to %s, but publish confirms %v", short(img.top.Digest), at[0].name, done)
+		}
+		if n := s.copiesSince(pushed, img); n < min(2, s.hq().registries) {
+			s.fail("durable: publish has succeeded, but only %d registries have the image: %v", n, done)
+		}
+		s.locked(func() { f.changing, f.revision = false, done.GetRevision() })
+		return nil
+	})
+	return at[0]
+}
+
+// copiesSince returns how many registries of headquarters have an image, or may have lost it since a time.
+func (s *sim) copiesSince(since time.Time, img *image) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range withRegistry(s.hq().sites) {
+		if t.lacks(img) == nil || !t.wiped.Before(since) {
+			n++
+		}
+	}
+	return n
+}
+
+// settle waits until the catalog has the ref's current value.
+func (s *sim) settle(f *ref) {
+	want := s.current(f)
+	s.until("the catalog has "+f.name+" as "+short(want), func() error { return s.inCatalog(f, want) })
+	s.locked(func() { f.changing = false })
+}
+
+// inCatalog returns an error unless headquarters' catalog has a digest for a ref, and notes its revision.
+func (s *sim) inCatalog(f *ref, digest string) error {
+	records, err := ask(s.hq(), all((*process).Images), &adminv1.ImagesRequest{Repository: f.repo, All: true})
+	if err != nil {
+		return err
+	}
+	has := ""
+	for _, rec := range records {
+		if rec.GetRef() == f.name {
+			s.locked(func() { f.revision = rec.GetRevision() })
+			if !rec.GetDeleted() {
+				has = rec.GetDigest()
+			}
+		}
+	}
+	return unless(has == digest, "it has %s", short(has))
+}
+
+// losers returns the digests that are listed as having lost a conflict over a ref.
+func (s *sim) losers(f *ref) (digests []string, err error) {
+	resp, err := ask(s.hq(), (*process).Conflicts, &adminv1.ConflictsRequest{})
+	for _, c := range resp.GetConflicts() {
+		if c.GetRef() == f.name {
+			digests = append(digests, c.GetLoser().GetDigest())
+		}
+	}
+	return digests, err
+}
