@@ -34,8 +34,8 @@ var storageFormats = []struct {
 	{1, "d3720f48d6a75d6f55448dee5e112168db9e08c2", true},
 	{2, "348c790cb1a222f8fec6ededfa69ff7230c9c05e", true},
 	{3, "31b10281e7bdca892748d6c96d2ed02ad6cbb559", true},
-	{4, "15fc5afddf4cc01e6ececebe4d56bf5fb78efdb9", false},
-	{4, "c4a26b8c244463027a4af138e163b1541c9fdd2a", false},
+	{4, "15fc5afddf4cc01e6ececebe4d56bf5fb78efdb9", true},
+	{4, "c4a26b8c244463027a4af138e163b1541c9fdd2a", true},
 }
 
 // Files that users of the first release have written.

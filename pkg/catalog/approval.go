@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/grouppath"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -13,9 +14,6 @@ const ApprovalRequired = "required"
 // refuseUnapproved refuses a plan with which groups below headquarters would get the images before a person has approved
 // them, where a policy demands that.
 func (m *Machine) refuseUnapproved(given *catalogv1.Rollout) *Refusal {
-	if m.level < 3 {
-		return nil
-	}
 	w := unapproved(given.Plan)
 	if w == nil {
 		return nil
@@ -47,6 +45,29 @@ func unapproved(p *catalogv1.Plan) *catalogv1.Wave {
 		}
 		if slices.ContainsFunc(w.After, approves) {
 			return nil
+		}
+	}
+	return nil
+}
+
+// Withholds returns the policy that keeps a release from groups that join later, or nil if none does. A plan that
+// names only headquarters needs no approval, but it counts as a plan for all groups while no other group exists.
+// The catalog refuses all other plans that lack a required approval.
+func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
+	return s.withholds(p, items)
+}
+
+func (s *state) withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
+	for _, w := range p.GetWaves() {
+		if len(w.GetGroups()) != 1 || grouppath.Parent(w.GetGroups()[0]) != "" || len(w.GetMatchLabels()) > 0 ||
+			slices.ContainsFunc(w.GetPatterns(), func(pattern string) bool { return pattern != w.GetGroups()[0] }) ||
+			slices.ContainsFunc(w.GetBefore(), func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }) {
+			return nil
+		}
+	}
+	for _, it := range items {
+		if policy := s.policyFor(it.GetRepository()); policy.GetApproval() == ApprovalRequired {
+			return policy
 		}
 	}
 	return nil

@@ -20,7 +20,7 @@ func TestApproval_AskedAgain(t *testing.T) {
 	}
 	for _, c := range []*catalogv1.Change{s.start(t, strings.Fields("r1 web:v=A one(hq;before=approval)")),
 		steer(catalog.SteerReject, "not on Friday"), steer(catalog.SteerResume, "")} {
-		if err := s.at3(t, c); err != nil {
+		if err := s.atNewest(t, c); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -42,11 +42,11 @@ func TestPolicy_Approval(t *testing.T) {
 		t.Error(out)
 	}
 	policy.Delivery = catalog.DeliveryCascade
-	if err := s.at3(t, set); err == nil || !strings.Contains(err.Error(), "write delivery staged") {
+	if err := s.atNewest(t, set); err == nil || !strings.Contains(err.Error(), "write delivery staged") {
 		t.Errorf("with delivery cascade: %v", err)
 	}
 	policy.Delivery = catalog.DeliveryStaged
-	if err := s.at3(t, set); err != nil {
+	if err := s.atNewest(t, set); err != nil {
 		t.Fatal(err)
 	}
 	for i, tc := range []struct {
@@ -69,7 +69,7 @@ func TestPolicy_Approval(t *testing.T) {
 			start.GetStartRollout().Rollout.Plan.Waves[0].Patterns = []string{tc.pattern}
 		}
 		start.GetStartRollout().Rollout.Plan.Name = "fast"
-		dry, err := s.machine("hq").Snapshot().CheckStart(start.GetStartRollout(), "ann"), s.at3(t, start)
+		dry, err := s.machine("hq").Snapshot().CheckStart(start.GetStartRollout(), "ann"), s.atNewest(t, start)
 		if fmt.Sprint(dry) != fmt.Sprint(err) || (err == nil) != (tc.refused == "") {
 			t.Errorf("%s %s: the dry run says %v, the start %v", tc.refs, tc.waves, dry, err)
 			continue

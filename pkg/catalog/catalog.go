@@ -322,7 +322,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_ArchiveRollout:
 		err = m.archive(k.ArchiveRollout.GetRollout())
 	case *catalogv1.Change_SetLevel:
-		m.groupLevel = max(m.groupLevel, k.SetLevel.GetLevel())
+		m.raiseLevel(k.SetLevel.GetLevel())
 	default:
 		err = refuse(ErrUnknown, "%T", k)
 	}

@@ -18,7 +18,7 @@ func TestCheckStart_Random(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m, clock := catalog.New(), int64(1000)
-		level := rapid.SampledFrom([]uint32{2, 3}).Draw(t, "level")
+		level := rapid.SampledFrom([]uint32{2, 3, 4}).Draw(t, "level")
 		apply := func(c *catalogv1.Change) error {
 			return m.Apply(&catalogv1.Command{Actor: "ann", Time: timestamppb.New(time.Unix(clock, 0)), Level: level,
 				Changes: []*catalogv1.Change{c}})[0].Err

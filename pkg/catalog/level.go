@@ -12,7 +12,8 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //	}
 //
 // Texts that are stored in the state, such as the steps and reasons of rollouts, are rules, too. The old rule
-// stays in the code, since old entries are applied again after a restart. What each level changes:
+// stays in the code, since old entries are applied again after a restart. Rollouts have too many such rules for
+// branches, so they keep the old ones apart: see rules. What each level changes:
 //
 //   - 0: the rules of the first release.
 //   - 1: a command's own time counts if it is clearly behind the machine's clock: see Machine.time.
@@ -21,9 +22,11 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 3: a rollback moves all groups at once; a rollout can lose a ref to another and continue, and take in groups
 //     that join; gates have conditions; ended rollouts are archived, and plans are stored; a rollback can be an
 //     exception from a freeze: see the fields of feature level 3 in catalog.proto.
+//   - 4: rollouts store in typed fields what only the text of their steps said before: see migrate.go. An
+//     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 3
+const FeatureLevel = 4
 
 // checkLevel refuses a command whose rules this version doesn't support.
 func checkLevel(cmd *catalogv1.Command) error {

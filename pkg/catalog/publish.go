@@ -156,7 +156,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	}
 	rec.PushedAt = proto.CloneOf(p.PushedAt)
 	if !staged {
-		e.finalizeAll(rec)
+		e.settleAll(rec)
 		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)
 		rec.Releases, rec.Deleted = nil, false
 		return nil
@@ -202,7 +202,7 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	}
 	e := m.edit(actor)
 	rec := e.record(ref)
-	e.finalizeAll(rec)
+	e.settleAll(rec)
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {
 			// The last of them, so that undoing this restores something that a group had.

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/proto"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -30,15 +28,6 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 			quote(f.Name), len(f.Notes), maxNotes)
 	}
 	return validateText(f.Name, f.Version)
-}
-
-// keepRelease remembers the release file of a new rollout.
-func (m *Machine) keepRelease(r, given *catalogv1.Rollout) *Refusal {
-	if m.level < PlanLevel || given.Release == nil {
-		return nil
-	}
-	r.Release = proto.CloneOf(given.Release)
-	return validateReleaseFile(r.Release)
 }
 
 // remember notes the phase of a rollout that was started from a release file.

@@ -48,7 +48,7 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		}
 	}
 	for _, x := range r.Rollouts {
-		m.rollouts.Set(proto.CloneOf(x))
+		m.rollouts.Set(m.migrated(x))
 	}
 	if !r.End {
 		return refs, nil
@@ -86,20 +86,20 @@ func (m *Machine) haltRollouts() {
 		if Ended(r) {
 			continue
 		}
-		a := &walk{edit: e, r: e.rollout(r.Id)}
-		a.r.Version++
+		a := &walk{edit: e, r: e.revise(r.Id)}
+		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
 		case slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool {
-			return !m.taken(it) && e.release(r, it) == nil
+			return !m.covered(it) && e.layerOf(r, it) == nil
 		}):
 			e.end(a.r, RolloutAborted, "headquarters' catalog was restored without the records of this rollout")
-			a.r.Settled = true
+			a.r.Settled, kind = true, catalogv1.RolloutStep_KIND_ABORTED
 		case r.Phase != RolloutPaused:
 			a.pause(reason)
 		default:
 			a.r.Reason = reason
 		}
-		e.step(a.r, fanout, a.r.Phase+": "+a.r.Reason)
+		e.step(a.r, fanout, kind, a.r.Phase+": "+a.r.Reason)
 	}
 	for _, r := range e.rollouts {
 		m.rollouts.Set(r)

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"slices"
-	"strings"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -91,7 +90,7 @@ func changes(r *catalogv1.Rollout, digest string) bool {
 // brought reports whether a rollout gave an image to a group that did not have it, and no other product has it, too. A hotfix may
 // have replaced it.
 func (s *state) brought(r *catalogv1.Rollout, digest string) bool {
-	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.inAnother(it) })
+	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.coveredBySame(it) })
 }
 
 // gives reports whether a rollout gives an image to a group that did not have it, with an item of a kind.
@@ -123,25 +122,12 @@ func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 	return refs
 }
 
-// UndoneOf returns who rolled a rollout back, and why; nil if nobody did. Before feature level 3, only the steps say so.
+// UndoneOf returns who rolled a rollout back, and why; nil if nobody did.
 func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
-	back := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack ||
-		r.GetResumePhase() == RolloutRollingBack
-	if r.GetUndone() != nil || !back {
-		return r.GetUndone()
+	if r.GetUndone() == nil && (isBack(r) || r.GetPhase() == RolloutRolledBack) {
+		return undoneFromSteps(r)
 	}
-	for _, s := range slices.Backward(r.Steps) {
-		verb, reason, _ := strings.Cut(s.GetText(), ": ")
-		if verb == SteerRollback || verb == "rolling back" {
-			return &catalogv1.Undone{By: s.Actor, At: s.At, Reason: reason}
-		}
-	}
-	// Its steps were dropped, since there were many.
-	u := &catalogv1.Undone{By: fanout, At: r.Ended, Reason: r.Reason}
-	if rest, ok := strings.CutPrefix(r.Reason, "rolled back by "); ok {
-		u.By, u.Reason, _ = strings.Cut(rest, ": ")
-	}
-	return u
+	return r.GetUndone()
 }
 
 // DescribeUndone says who rolled a rollout back, when and why.
@@ -172,9 +158,6 @@ func DescribeFault(r *catalogv1.Rollout) string {
 // refuseRolledBack refuses images that were rolled back, where a policy says so, unless a person says why they may ship
 // again. Images that went back together may come again with another version of one of them: that is the fix.
 func (m *Machine) refuseRolledBack(s *catalogv1.StartRollout) *Refusal {
-	if m.level < 3 {
-		return nil
-	}
 	if err := validateText(s.DespiteRollback); err != nil || s.DespiteRollback != "" {
 		return err
 	}

@@ -15,12 +15,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// at3 applies a change at feature level 3.
-func (s *stage) at3(t *testing.T, c *catalogv1.Change) error {
+// atNewest applies a change at the newest feature level.
+func (s *stage) atNewest(t *testing.T, c *catalogv1.Change) error {
 	t.Helper()
 	s.clock++
-	return s.machine("hq").Apply(&catalogv1.Command{Time: timestamppb.New(time.Unix(s.clock, 0)), Actor: "user/ann", Level: 3,
-		Changes: []*catalogv1.Change{{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: 3}}}, c}})[1].Err
+	return s.machine("hq").Apply(&catalogv1.Command{Time: timestamppb.New(time.Unix(s.clock, 0)), Actor: "user/ann", Level: catalog.FeatureLevel,
+		Changes: []*catalogv1.Change{{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: catalog.FeatureLevel}}}, c}})[1].Err
 }
 
 // must runs commands of which none is refused.
@@ -75,11 +75,11 @@ func TestRolledBack(t *testing.T) {
 	if out := s.apply(s.machine("hq"), set); !strings.Contains(out, "upgrade all members of headquarters first") {
 		t.Error(out)
 	}
-	if err := s.at3(t, set); err != nil {
+	if err := s.atNewest(t, set); err != nil {
 		t.Fatal(err)
 	}
 	dry := s.machine("hq").Snapshot().CheckStart(again.GetStartRollout(), "ann")
-	err := s.at3(t, again)
+	err := s.atNewest(t, again)
 	const want = "rolled back by user/ann at "
 	if err == nil || dry == nil || dry.Error() != err.Error() || !strings.Contains(err.Error(), want) ||
 		!strings.Contains(err.Error(), "(slow), and the policy releases refuses") {
@@ -90,14 +90,14 @@ func TestRolledBack(t *testing.T) {
 		t.Error("api was not rolled back, and another version of it fixes nothing")
 	}
 	again.GetStartRollout().DespiteRollback = "the disk was full"
-	if err := s.at3(t, again); err != nil {
+	if err := s.atNewest(t, again); err != nil {
 		t.Errorf("with a reason: %v", err)
 	}
 	if steps := s.run(t, "hq steer r4 abort"); !strings.Contains(steps, "user/ann: started although images were rolled back: the disk was full") {
 		t.Errorf("the reason is not in the history:\n%s", steps)
 	}
 	policies.Policies[0].RolledBack = ""
-	if err := s.at3(t, set); err != nil {
+	if err := s.atNewest(t, set); err != nil {
 		t.Fatal(err)
 	}
 	promote("r5", "web:v=B")
@@ -124,7 +124,7 @@ func TestRolledBack_SucceededInLab(t *testing.T) {
 			t.Errorf("B was rolled back by %q, want %q", r.GetId(), want)
 		}
 	}
-	s.must(t, "hq found e1", "hq level 3")
+	s.must(t, "hq found e1", "hq level 4")
 	promote("r1", "A", "hq/a,hq/b", " all")
 	promote("r2", "B", "hq/a,hq/b", " all")
 	s.must(t, "hq steer r2 rollback reason=slow", "hq observe r2 hq/a=delivered hq/b=delivered")
@@ -142,15 +142,15 @@ func TestRolledBack_SucceededInLab(t *testing.T) {
 	back("r2")
 	set := &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{Name: "releases", Repositories: []string{"**"},
 		Delivery: catalog.DeliveryStaged, RolledBack: catalog.RolledBackRefuse}}}
-	if err := s.at3(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
+	if err := s.atNewest(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
 		t.Fatal(err)
 	}
 	again := s.start(t, strings.Fields("r7 web:v=B one(hq/a,hq/b;max=2)"))
-	if err := s.at3(t, again); err == nil || !strings.Contains(err.Error(), "the policy releases refuses to promote it again") {
+	if err := s.atNewest(t, again); err == nil || !strings.Contains(err.Error(), "the policy releases refuses to promote it again") {
 		t.Errorf("to all groups: %v", err)
 	}
 	again.GetStartRollout().DespiteRollback = "the disk was full"
-	if err := s.at3(t, again); err != nil {
+	if err := s.atNewest(t, again); err != nil {
 		t.Fatal(err)
 	}
 	s.must(t, "hq observe r7 hq/a=staged hq/b=staged", "hq observe r7 hq/a=delivered hq/b=delivered")
@@ -172,7 +172,7 @@ func TestRolledBack_SucceededElsewhere(t *testing.T) {
 			t.Errorf("B was rolled back by %q, want %q", r.GetId(), want)
 		}
 	}
-	s.must(t, "hq found e1", "hq level 3")
+	s.must(t, "hq found e1", "hq level 4")
 	promote("r1", "web:live=A")
 	promote("r2", "web:live=B")
 	s.must(t, "hq steer r2 rollback reason=slow", "hq observe r2 hq/a=delivered")
@@ -186,7 +186,7 @@ func TestRolledBack_SucceededElsewhere(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := s.at3(t, &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: a}}}); err != nil {
+			if err := s.atNewest(t, &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: a}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -204,7 +204,7 @@ func TestRolledBack_SucceededElsewhere(t *testing.T) {
 func TestRolledBack_Hotfix(t *testing.T) {
 	t.Parallel()
 	s := newStage()
-	for _, line := range []string{"hq found e1", "hq level 3", "hq start r1 web:v=A api:v=A2 one(hq/a) all", "hq observe r1 hq/a=staged",
+	for _, line := range []string{"hq found e1", "hq level 4", "hq start r1 web:v=A api:v=A2 one(hq/a) all", "hq observe r1 hq/a=staged",
 		"hq observe r1 hq/a=delivered", "hq start r2 web:v=B api:v=B2 one(hq/a) two(hq/b) all", "hq observe r2 hq/a=staged", "hq observe r2 hq/a=delivered",
 		"hq start r3 api:v=FIX one(hq/a,hq/b) all supersede others=rollback", "hq observe r2 hq/a=delivered"} {
 		if out := s.run(t, line); strings.HasPrefix(out, "refused") {
@@ -241,7 +241,7 @@ func TestRolledBack_RefusedByGate(t *testing.T) {
 	if got := catalog.DescribeFault(r); r.GetId() != "r1" || got != "refused by a gate of wave one (rejected by user/ann: slow)" {
 		t.Errorf("%s, %v", got, r)
 	}
-	if err := s.at3(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
+	if err := s.atNewest(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
 		Name: "releases", Repositories: []string{"web"}, Delivery: catalog.DeliveryCascade, RolledBack: catalog.RolledBackRefuse}}}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -256,7 +256,7 @@ func TestRolledBack_NoBaseline(t *testing.T) {
 	t.Parallel()
 	s := newStage()
 	out := ""
-	for _, line := range []string{"hq found e1", "hq level 3", "hq start r1 web:v=B one(hq/a;before=baseline;onfail=rollback)",
+	for _, line := range []string{"hq found e1", "hq level 4", "hq start r1 web:v=B one(hq/a;before=baseline;onfail=rollback)",
 		"hq observe r1 hq/a=staged", "hq observe r1 check=failed:503 elapsed=10m"} {
 		out = s.run(t, line)
 	}
@@ -273,7 +273,7 @@ func TestRolledBack_NoBaseline(t *testing.T) {
 func TestRolledBack_Fixed(t *testing.T) {
 	t.Parallel()
 	s := newStage()
-	for _, line := range []string{"hq found e1", "hq level 3", "hq start r1 web:live=A api:live=A one(hq/a) all", "hq observe r1 hq/a=staged",
+	for _, line := range []string{"hq found e1", "hq level 4", "hq start r1 web:live=A api:live=A one(hq/a) all", "hq observe r1 hq/a=staged",
 		"hq observe r1 hq/a=delivered", "hq start r2 web:live=W api:live=X one(hq/a) all", "hq observe r2 hq/a=staged",
 		"hq steer r2 rollback reason=api", "hq observe r2 hq/a=delivered"} {
 		if out := s.run(t, line); strings.HasPrefix(out, "refused") {
@@ -282,7 +282,7 @@ func TestRolledBack_Fixed(t *testing.T) {
 	}
 	set := &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{Name: "releases", Repositories: []string{"**"},
 		Delivery: catalog.DeliveryStaged, RolledBack: catalog.RolledBackRefuse}}}
-	if err := s.at3(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
+	if err := s.atNewest(t, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
 		t.Fatal(err)
 	}
 	for refs, allowed := range map[string]bool{
@@ -312,7 +312,7 @@ func TestSignatures_NeverStaged(t *testing.T) {
 	publish := func(tag, word string) error {
 		rec, _ := s.machine("hq").Snapshot().Get(catalog.Ref{Repository: "app", Tag: tag})
 		c := publishChange("app:"+tag, word, s.machine("hq").Snapshot().Position().Revision+1, rec.GetRevision())
-		return s.at3(t, c)
+		return s.atNewest(t, c)
 	}
 	for _, x := range [][2]string{{old, "S"}, {fresh, "S"}, {"v1", "A"}} {
 		if err := publish(x[0], x[1]); err != nil {
@@ -355,11 +355,11 @@ func TestStartRollout_ManyRefs(t *testing.T) {
 	if out := s.apply(s.machine("hq"), start); !strings.Contains(out, "256 refs: 1 to 32 move together") || dry == nil {
 		t.Errorf("%s; dry run: %v", out, dry)
 	}
-	if err := s.at3(t, start); err != nil {
+	if err := s.atNewest(t, start); err != nil {
 		t.Fatal(err)
 	}
 	for _, states := range [][]string{staged, delivered} {
-		if err := s.at3(t, s.observe(t, s.machine("hq").Snapshot().Rollout("r1"), append([]string{"r1"}, states...))); err != nil {
+		if err := s.atNewest(t, s.observe(t, s.machine("hq").Snapshot().Rollout("r1"), append([]string{"r1"}, states...))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -375,7 +375,7 @@ func TestStartRollout_ManyRefs(t *testing.T) {
 		t.Errorf("%s with %d refs", r.GetPhase(), len(r.GetItems()))
 	}
 	one := s.start(t, append(words, "more:v=A"))
-	if err := s.at3(t, one); err == nil || !strings.Contains(err.Error(), "257 refs: 1 to 256 move together") {
+	if err := s.atNewest(t, one); err == nil || !strings.Contains(err.Error(), "257 refs: 1 to 256 move together") {
 		t.Error(err)
 	}
 }

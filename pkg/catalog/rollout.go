@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strings"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -79,9 +78,6 @@ const (
 	OnOfflineFail     = "fail"
 )
 
-// SettleAfter is how long after its end a rollout can be rolled back, unless its refs change before.
-const SettleAfter = 7 * 24 * time.Hour
-
 const (
 	// maxActive bounds the running rollouts, and maxEnded the ended ones that are kept.
 	maxActive = 256
@@ -102,11 +98,6 @@ func Ended(r *catalogv1.Rollout) bool {
 	return false
 }
 
-// SettleDue reports whether a rollout ended so long before a time that it can no longer be rolled back. See also Snapshot.SettleDue.
-func SettleDue(r *catalogv1.Rollout, now time.Time) bool {
-	return Ended(r) && !r.GetSettled() && !now.Before(r.GetEnded().AsTime().Add(SettleAfter))
-}
-
 func (s *state) rollout(id string) *catalogv1.Rollout {
 	r, _ := s.rollouts.Get(&catalogv1.Rollout{Id: id})
 	return r
@@ -125,13 +116,15 @@ func (s *Snapshot) Rollouts() []*catalogv1.Rollout {
 }
 
 // ActiveRollout returns the rollout that controls a ref, even while it is rolled back; nil if there is none.
-func (s *Snapshot) ActiveRollout(ref Ref) *catalogv1.Rollout {
+func (s *Snapshot) ActiveRollout(ref Ref) *catalogv1.Rollout { return s.activeAt(ref) }
+
+func (s *state) activeAt(ref Ref) *catalogv1.Rollout {
 	rec, _ := s.get(ref)
 	return s.active(rec)
 }
 
-// Changes reports whether a promotion would change what some group of a plan shows of an item, or bring referrers. With a plan
-// for all groups, those that join later count, too. Refs of running rollouts always change.
+// Changes reports whether promoting an item would change what a group of the plan shows, or would add referrers.
+// If the plan is for all groups, those that join later count, too. The ref of a running rollout always changes.
 func (s *Snapshot) Changes(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
 	rec, _ := s.get(itemRef(it))
 	if rec == nil || s.active(rec) != nil {
@@ -158,18 +151,18 @@ func (s *Snapshot) Changes(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
 // reachesAll reports whether groups that join get an image: it is the base, or that of a rollout to all groups.
 func (s *state) reachesAll(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
-		if r := s.rollout(rel.Rollout); r.GetPlan().GetAllGroups() && TakesIn(r) {
+		if r := s.rollout(rel.Rollout); s.groupRules().forAllGroups(s, r) && TakesIn(r) {
 			return sameTarget(rel.Target, target)
 		}
 	}
 	return TagDigest(rec) == target.GetDigest()
 }
 
-// active returns the running rollout of a record. A running rollout has a release in the record of each of
-// its refs, even before it names a group. One that lost the ref to another rollout does not count.
+// active returns the running rollout that controls a record. A running rollout has a layer in the record of each
+// of its refs, even before it reaches a group. It does not control a ref that is covered.
 func (s *state) active(rec *catalogv1.Record) *catalogv1.Rollout {
 	for _, rel := range rec.GetReleases() {
-		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.taken(itemOf(r, RefOf(rec))) {
+		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.covered(itemOf(r, RefOf(rec))) {
 			return r
 		}
 	}
@@ -186,11 +179,14 @@ func itemOf(r *catalogv1.Rollout, ref Ref) *catalogv1.RolloutItem {
 	return nil
 }
 
-// taken reports whether another rollout took over an item. A catalog that was saved at a higher feature level may
-// say so in a group whose older members don't know it.
-func (s *state) taken(it *catalogv1.RolloutItem) bool {
-	return s.groupLevel >= 3 && it.GetSupersededBy() != ""
+// groupOf returns the state of a group in a rollout; nil if its plan does not have the group.
+func groupOf(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
+	for _, g := range r.GetGroups() {
+		if g.Group == path {
+			return g
+		}
+	}
+	return nil
 }
 
-// replaced reports whether everybody shows the image of the rollout that took over an item.
-func (s *state) replaced(it *catalogv1.RolloutItem) bool { return s.taken(it) && it.Replaced }
+func hasGroup(r *catalogv1.Rollout, path string) bool { return groupOf(r, path) != nil }

@@ -31,74 +31,47 @@ type walk struct {
 	*edit
 	r *catalogv1.Rollout
 	observed
-	// released are the groups that the rollout's releases should name.
+	// released are the groups that the rollout's layers should name.
 	released map[string]bool
 	// behind are the groups that another rollout must reach first, by its ID.
 	behind map[string]string
 }
 
-// advance applies transitions until nothing changes any more, and writes the resulting releases into the
-// records.
+// advance applies transitions until nothing changes any more. Then it writes the result into the rollout's layers,
+// and updates the rollouts below them.
 func (e *edit) advance(r *catalogv1.Rollout, o observed) {
-	a := &walk{edit: e, r: r, observed: o, released: e.releasedBy(r), behind: e.behind(r)}
-	under := e.under(r)
+	a := &walk{edit: e, r: r, observed: o, released: e.rules.reached(e, r), behind: e.behind(r)}
+	covered := e.coveredRefs(r)
 	for a.next() {
 	}
-	a.releaseLate()
-	groups := slices.Sorted(maps.Keys(a.released))
-	for _, it := range r.Items {
-		rel := e.release(r, it)
-		if rel == nil {
-			continue
-		}
-		if named := e.named(r, it, groups); !slices.Equal(rel.Groups, named) {
-			rel.Groups = named
-			if e.m.taken(it) {
-				e.restate(e.record(itemRef(it)))
-			}
-		}
-	}
+	e.rules.releaseLate(a)
+	e.nameGroups(r, slices.Sorted(maps.Keys(a.released)))
 	// A person's command has already changed r, so this compares with what is committed.
-	if len(under) > 0 && !maps.Equal(Unreached(e.m.rollout(r.Id)), Unreached(r)) {
-		for id := range under {
+	if len(covered) > 0 && !maps.Equal(Unreached(e.m.rollout(r.Id)), Unreached(r)) {
+		for id := range covered {
 			if !Ended(e.readRollout(id)) {
-				e.rollout(id).Version++ // the root looks at it again: it may go on
+				e.revise(id) // it waits for this rollout, and may be able to continue
 			}
 		}
 	}
 	switch {
 	case r.Phase == RolloutRolledBack:
 		first := !r.Settled
-		e.remove(r)
-		if first && e.m.level >= 3 {
-			e.handBack(r, under)
-			e.showsAgain(r)
+		e.removeLayers(r)
+		if first {
+			e.afterRollback(r, covered)
 		}
 	case Ended(r):
-		r.Settled = r.Settled || len(groups) == 0 // nothing can be rolled back
+		r.Settled = r.Settled || len(a.released) == 0 // nothing can be rolled back
 		for _, it := range r.Items {
 			if rec := e.record(itemRef(it)); rec != nil {
 				e.tidy(rec)
 			}
 		}
-		e.notReplaced(r, under)
+		e.afterEnd(r, covered)
 	case r.Phase != RolloutPaused && r.Phase != RolloutRollingBack:
 		r.Phase = a.phaseFromWave()
 	}
-}
-
-// releasedBy returns the groups to which a rollout has released. What another rollout took over may have fewer.
-func (e *edit) releasedBy(r *catalogv1.Rollout) map[string]bool {
-	items, out := r.Items, map[string]bool{}
-	if e.m.level < 3 {
-		items = items[:1]
-	}
-	for _, it := range items {
-		for _, g := range e.release(r, it).GetGroups() {
-			out[g] = true
-		}
-	}
-	return out
 }
 
 // next applies one transition, and reports whether there may be another. Each either leads to a later phase
@@ -107,14 +80,14 @@ func (a *walk) next() bool {
 	observed := a.observeGroups()
 	switch {
 	case a.r.Phase == RolloutRollingBack:
-		return a.rollBackGroups() || observed
+		return a.rules.rollBackGroups(a) || observed
 	case a.r.Phase == RolloutPaused:
 		return a.failOverdue() || observed
 	case Ended(a.r):
 		return observed
 	case int(a.r.Wave) >= len(a.r.Waves):
 		a.end(a.r, RolloutSucceeded, "")
-		a.step(a.r, fanout, "succeeded")
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, "succeeded")
 		return true
 	}
 	w, plan := a.r.Waves[a.r.Wave], a.r.Plan.Waves[a.r.Wave]
@@ -122,7 +95,7 @@ func (a *walk) next() bool {
 	switch {
 	case w.Opened == nil:
 		moved = a.open(w, plan)
-	case w.Phase == WaveRunning, w.Phase == WaveAwaitingWindow, a.measuring(w, plan): // its window may have shut meanwhile
+	case w.Phase == WaveRunning, w.Phase == WaveAwaitingWindow, a.measuring(w, plan): // its window may have closed
 		moved = a.run(w, plan)
 	default:
 		moved = a.soak(w, plan)
@@ -192,7 +165,7 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 			// wait for it.
 			a.addToRelease(g)
 			a.set(g, GroupOffline, g.Reason)
-			a.step(a.r, fanout, fmt.Sprintf("%s: not waited for: %s", g.Group, g.Reason))
+			a.warn(a.r, "%s: not waited for: %s", g.Group, g.Reason)
 			moved = true
 		case may && g.Phase == GroupStaged && under < int(plan.MaxConcurrent):
 			under++
@@ -210,12 +183,8 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		_, moved = a.gates(w, plan.Before, false)
 		return moved
 	}
-	if a.m.level >= 3 && waiting > 0 && (may || a.root) {
-		phase := WaveRunning
-		if !may && a.underWay() == 0 {
-			phase = WaveAwaitingWindow // the window shut before all groups had started
-		}
-		moved = a.enter(w, phase) || moved
+	if waiting > 0 && a.rules.showWindow(a, w, may) {
+		moved = true
 	}
 	if moved || waiting > 0 {
 		return moved
@@ -224,6 +193,18 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		return a.enter(w, WaveSoaking)
 	}
 	return a.leave(w, plan)
+}
+
+// showWindow sets the phase of a wave in which groups still wait, and reports whether it changed. The wave awaits
+// its window again if that has closed and no group is under way. Only a root can see that a window is closed.
+func (current) showWindow(a *walk, w *catalogv1.RolloutWave, open bool) bool {
+	switch {
+	case !open && !a.root:
+		return false
+	case !open && a.underWay() == 0:
+		return a.enter(w, WaveAwaitingWindow)
+	}
+	return a.enter(w, WaveRunning)
 }
 
 func behindReason(first string) string {
@@ -268,7 +249,7 @@ func (a *walk) gates(w *catalogv1.RolloutWave, list []*catalogv1.Gate, after boo
 			continue
 		case GateFailed:
 			then := a.r.Plan.Waves[a.r.Wave].OnFailure
-			if then == OnFailureRollback && a.m.level >= GateLevel && measures(gate) && len(a.released) == 0 {
+			if then == OnFailureRollback && a.measures(gate) && len(a.released) == 0 {
 				then = OnFailureAbort // there is nothing to roll back, and nothing is known against the images
 			}
 			return false, a.fail(w, then, gateReason(gate, g))
@@ -333,7 +314,7 @@ func (a *walk) failOverdue() bool {
 func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason string) {
 	a.set(g, GroupFailed, reason)
 	g.Counted = false
-	a.step(a.r, fanout, strings.TrimSuffix(fmt.Sprintf("%s: failed: %s", g.Group, g.Reason), ": "))
+	a.warn(a.r, "%s", strings.TrimSuffix(fmt.Sprintf("%s: failed: %s", g.Group, g.Reason), ": "))
 }
 
 // failures reports whether more groups of the open wave failed than the plan allows.
@@ -364,16 +345,16 @@ func (a *walk) fail(w *catalogv1.RolloutWave, onFailure, reason string) bool {
 	switch onFailure {
 	case OnFailureAbort:
 		a.end(a.r, RolloutFailed, summary)
-		a.step(a.r, fanout, "failed: "+summary)
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_FAILED, "failed: "+summary)
 	case OnFailureRollback:
 		a.startRollback(a.r, summary, fanout, summary)
-		a.step(a.r, fanout, "rolling back: "+summary)
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back: "+summary)
 	default:
 		for g := range a.groupsOf(a.r.Wave) {
 			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
 		}
 		a.pause(summary)
-		a.step(a.r, fanout, "paused: "+summary)
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_PAUSED, "paused: "+summary)
 	}
 	return true
 }
@@ -428,7 +409,7 @@ func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	a.released[g.Group] = true
 	g.Attempts++
 	g.Released, g.Moved = a.now(), a.r.Version
-	a.tellLeftOut(g)
+	a.warnLeftOut(g)
 }
 
 // isAway reports whether a group was just observed to be offline or frozen.
@@ -453,7 +434,8 @@ func (a *walk) enter(w *catalogv1.RolloutWave, phase string) bool {
 	if phase == WaveSoaking {
 		w.Soaked = durationpb.New(0)
 	}
-	a.step(a.r, fanout, fmt.Sprintf("wave %s: %s", w.Name, phase))
+	a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WAVE, WavePhase: phase,
+		Text: fmt.Sprintf("wave %s: %s", w.Name, phase)})
 	return true
 }
 

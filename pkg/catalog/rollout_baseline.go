@@ -51,10 +51,15 @@ func gateIn(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
 
 func measures(g *catalogv1.Gate) bool { return g.GetCheck().GetBaseline() == BaselineMeasure }
 
+// measures reports whether the rollout measures a baseline at a gate.
+func (a *walk) measures(g *catalogv1.Gate) bool {
+	return a.rules.conditions(g.GetCheck()).GetBaseline() == BaselineMeasure
+}
+
 // firstToMeasure returns the index of the first gate before a wave that measures a baseline. That one and those after it
 // wait until a group can get the release.
 func (a *walk) firstToMeasure(plan *catalogv1.Wave) int {
-	if i := slices.IndexFunc(plan.Before, measures); i >= 0 && a.m.level >= GateLevel {
+	if i := slices.IndexFunc(plan.Before, a.measures); i >= 0 {
 		return i
 	}
 	return len(plan.Before)
@@ -76,7 +81,8 @@ func (a *walk) measuring(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
 }
 
-// forgetBaselines has baselines measured again if a root saw the window shut before the first group got the release.
+// forgetBaselines drops the baselines of a wave if a root saw its window close before any group got the release.
+// They are measured again when it opens.
 func (a *walk) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.r.Wave) {
 		if g.Attempts > 0 || !a.root {
@@ -84,18 +90,19 @@ func (a *walk) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 		}
 	}
 	w.Gates = slices.DeleteFunc(w.Gates, func(g *catalogv1.RolloutGate) bool {
-		return a.m.level >= GateLevel && g.Skipped == "" && measures(gateIn(plan, g))
+		return g.Skipped == "" && a.measures(gateIn(plan, g))
 	})
 }
 
 // passWithoutBaseline passes a check that can't compare, because a person decided to continue without its baseline.
 func (a *walk) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGate) {
-	check := gate.GetCheck()
-	if a.m.level < GateLevel || check.GetBaseline() != BaselineCompare {
+	check := a.rules.conditions(gate.GetCheck())
+	if check.GetBaseline() != BaselineCompare {
 		return
 	}
 	if b := Baseline(a.r, check.Url); b.GetSkipped() != "" {
 		g.Result, g.By, g.Skipped, g.Detail = GatePassed, b.By, b.Skipped, "there is no baseline"
-		a.step(a.r, fanout, fmt.Sprintf("check %s skipped: there is no baseline", check.Url))
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_CHECKED,
+			fmt.Sprintf("check %s skipped: there is no baseline", check.Url))
 	}
 }

@@ -19,8 +19,6 @@ const (
 func (a *walk) steerContinue(s *catalogv1.SteerRollout, actor string) *Refusal {
 	r := a.r
 	switch {
-	case a.m.level < 3:
-		return unknownVerb(s)
 	case s.Reason == "":
 		return refuse(ErrInvalid, "rollout %s: say why it continues: the reason stays in its history", r.Id)
 	case isBack(r):
@@ -73,6 +71,9 @@ func openCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.Rollou
 
 // ignores reports whether a person decided that the open wave continues in spite of something.
 func (a *walk) ignores(past string) bool {
-	return a.m.groupLevel >= 3 && slices.ContainsFunc(a.r.Waves[a.r.Wave].Exceptions,
-		func(x *catalogv1.Exception) bool { return x.Past == past })
+	return a.m.groupRules().ignores(a.r.Waves[a.r.Wave], past)
+}
+
+func (current) ignores(w *catalogv1.RolloutWave, past string) bool {
+	return slices.ContainsFunc(w.Exceptions, func(x *catalogv1.Exception) bool { return x.Past == past })
 }

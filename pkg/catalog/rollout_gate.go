@@ -32,6 +32,9 @@ func Conditional(c *catalogv1.Check) bool {
 	return c.GetSuccessCondition() != "" || c.GetFailureCondition() != "" || c.GetBaseline() == BaselineMeasure
 }
 
+// conditions returns the check from which the conditions and the baseline of a gate are read.
+func (current) conditions(c *catalogv1.Check) *catalogv1.Check { return c }
+
 // judge counts an answer. The gate passes with enough answers, and fails as soon as too many are bad. The root has
 // evaluated the conditions: a later version of their language must not change what happened.
 func (e *edit) judge(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer) {
@@ -52,7 +55,7 @@ func (e *edit) judge(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *cata
 		g.Result = GateFailed
 	case g.Good+g.Bad >= max(1, check.Count):
 		g.Result = GatePassed
-		e.step(r, fanout, fmt.Sprintf("check %s passed: %s", check.Url, g.Detail))
+		e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, fmt.Sprintf("check %s passed: %s", check.Url, g.Detail))
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// TakesIn reports whether a rollout takes in groups that join: while it moves forward, and after its success until its
-// release is what everybody shows.
+// TakesIn reports whether a rollout takes in groups that join: while it moves forward, and after its success
+// until it settles.
 func TakesIn(r *catalogv1.Rollout) bool {
 	switch r.GetPhase() {
 	case RolloutPaused, RolloutRollingBack:
@@ -20,7 +20,7 @@ func TakesIn(r *catalogv1.Rollout) bool {
 }
 
 // takeIn adds groups that joined to a rollout, as if its plan had always had them.
-func (e *edit) takeIn(r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
+func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
 	for _, j := range joined {
 		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !hasSpace(r, j) {
 			continue
@@ -39,7 +39,8 @@ func (e *edit) takeIn(r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
 		}
 		w.Groups = slices.Insert(w.Groups, at, j.Group)
 		r.Groups = slices.Insert(r.Groups, before+at, g)
-		e.step(r, fanout, fmt.Sprintf("joined: %s: wave %s", j.Group, w.Name))
+		e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_JOINED, Joined: j.Group,
+			Text: fmt.Sprintf("joined: %s: wave %s", j.Group, w.Name)})
 	}
 }
 
@@ -56,22 +57,10 @@ func hasSpace(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 	return n <= maxPlanGroups && paths <= maxPlanPaths && n*len(r.Items) <= maxBefore
 }
 
-// below returns the record of an item as it would be without the release of a rollout and all above it.
-func (e *edit) below(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
-	rec := e.record(itemRef(it))
-	i := slices.IndexFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool { return rel.Rollout == r.Id })
-	if i < 0 {
-		return rec
-	}
-	out := copyRecord(rec)
-	out.Releases = rec.Releases[:i]
-	return out
-}
-
-// releaseLate releases to groups that joined after the others of their wave had the release. While the rollout runs, they
-// wait for another one that took over a part of it, as all groups do.
-func (a *walk) releaseLate() {
-	if a.m.level < 3 || !TakesIn(a.r) {
+// releaseLate releases to groups that joined after their wave was complete. While the rollout runs, they wait for
+// a rollout that covers one of its refs, as all groups do.
+func (current) releaseLate(a *walk) {
+	if !TakesIn(a.r) {
 		return
 	}
 	for _, g := range a.r.Groups {

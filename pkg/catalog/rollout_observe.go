@@ -8,13 +8,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // observeRollout applies what headquarters' root observed of a rollout. While the rollout runs, every
 // observation is accepted, even if only time has passed. After its end it is accepted if a group has since
-// reached its target, or if any rollout must be finalized.
+// reached its target, or if any rollout must settle.
 func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
@@ -26,13 +27,11 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(o.Id))
 	}
 	e := m.edit("rollout/" + o.Id)
-	finalized := e.finalizeDue()
+	settled := e.settleOld()
 	r := e.rollout(o.Id)
 	ended := Ended(r)
 	before := groupPhasesOf(r)
-	if m.level >= 3 {
-		e.takeIn(r, o.Joined)
-	}
+	e.rules.takeIn(e, r, o.Joined)
 	saw := observed{groups: map[string]*catalogv1.ObservedGroup{}, seen: min(o.Seen, r.Version),
 		window: o.WindowOpen, wave: r.Wave, root: true}
 	for _, g := range o.Groups {
@@ -52,29 +51,14 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 			e.addWaveTime(r, o)
 		}
 	}
-	// Once finalized, nothing can be said about groups whose refs may have changed since.
+	// After a rollout has settled, its refs may have changed, so what groups show says nothing about it.
 	if !r.Settled || r.Phase == RolloutRolledBack {
 		e.advance(r, saw)
 	}
-	if ended && !finalized && slices.Equal(before, groupPhasesOf(r)) {
+	if ended && !settled && slices.Equal(before, groupPhasesOf(r)) {
 		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", r.Id, r.Phase)
 	}
 	return e.commit(Ref{}), nil
-}
-
-// finalizeDue finalizes the rollouts that ended long ago.
-func (e *edit) finalizeDue() (finalized bool) {
-	var due []string
-	e.m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if e.m.settleDue(r, e.m.clock) {
-			due = append(due, r.Id)
-		}
-		return true
-	})
-	for _, id := range due {
-		e.finalize(id)
-	}
-	return len(due) > 0
 }
 
 func groupPhasesOf(r *catalogv1.Rollout) []string {
@@ -124,8 +108,7 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 // the target, also during a rollback, and from the opening of its wave until its content has arrived. While
 // the rollout is paused, only groups that were released have a deadline.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	back := r.GetPhase() == RolloutRollingBack || r.GetResumePhase() == RolloutRollingBack
-	open := !Ended(r) && !back && g.GetWave() == r.GetWave() &&
+	open := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave() &&
 		r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
 	switch g.GetPhase() {
 	case GroupRollingBack:
@@ -176,11 +159,11 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *c
 		g.Attempts++
 		g.Detail, g.At, g.Took = c.Detail, e.now(), durationpb.New(c.Took.AsDuration())
 		switch {
-		case e.m.level >= GateLevel && Conditional(check):
+		case Conditional(e.rules.conditions(check)):
 			e.judge(r, g, check, c.Answer)
 		case c.Passed:
 			g.Result = GatePassed
-			e.step(r, fanout, fmt.Sprintf("check %s passed: %s", check.Url, c.Detail))
+			e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, fmt.Sprintf("check %s passed: %s", check.Url, c.Detail))
 		}
 		if g.Result != GateWaiting {
 			return
@@ -210,14 +193,14 @@ func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	return standing(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
 }
 
-// standing is Stands, with a function that reports which items another rollout took over. These say nothing.
+// standing is Stands, with a function that reports which items are covered. It ignores those.
 func standing(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
-	taken func(*catalogv1.RolloutItem) bool) (back, stands bool) {
+	covered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
 	if len(g.GetBefore()) != len(r.GetItems()) {
 		return false, false
 	}
 	for i, it := range r.GetItems() {
-		if taken(it) {
+		if covered(it) {
 			continue
 		}
 		rec := record(itemRef(it))
@@ -244,7 +227,7 @@ func (a *walk) noteReceipts(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 	if len(o.GetSites()) == 0 {
 		return
 	}
-	back, stands := standing(a.r, g, a.record, a.m.taken)
+	back, stands := standing(a.r, g, a.record, a.m.covered)
 	if !stands {
 		return
 	}
@@ -255,14 +238,27 @@ func (a *walk) noteReceipts(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		switch {
 		case found && g.Receipts[i].Back == back:
 		case found:
-			if a.m.level >= 3 && back {
-				is.Got = g.Receipts[i].At
+			if back {
+				is.Got = a.rules.gotAt(g.Receipts[i])
 			}
 			g.Receipts[i] = is
 		case len(g.Receipts) < maxReceipts:
 			g.Receipts = slices.Insert(g.Receipts, i, is)
 		}
 	}
+}
+
+// gotAt returns when a site got the release. The receipt of its return keeps that time.
+func (current) gotAt(x *catalogv1.RolloutReceipt) *timestamppb.Timestamp { return x.At }
+
+// lateReturn handles a group that catches up when its refs have changed again. After a rollback it counts as
+// rolled back, because it no longer shows the release.
+func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
+	if a.r.Phase != RolloutRolledBack {
+		return false
+	}
+	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": no longer shows the release")
+	return a.set(g, GroupRolledBack, "")
 }
 
 // observeGroup applies the observation of one group. Repeating it has no further effect.
@@ -290,18 +286,15 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		if o.State != ObservedDelivered || g.Attempts == 0 {
 			return false
 		}
-		back, stands := standing(a.r, g, a.record, a.m.taken)
+		back, stands := standing(a.r, g, a.record, a.m.covered)
 		switch {
-		case !stands && a.m.level >= 3 && a.r.Phase == RolloutRolledBack:
-			a.step(a.r, fanout, "back: "+g.Group+": no longer shows the release")
-			return a.set(g, GroupRolledBack, "")
 		case !stands:
-			return false
+			return a.rules.lateReturn(a, g)
 		case back:
-			a.step(a.r, fanout, "back: "+g.Group+": shows again what it did")
+			a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows again what it did")
 			return a.set(g, GroupRolledBack, "")
 		}
-		a.step(a.r, fanout, "back: "+g.Group+": shows the release")
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows the release")
 		return a.set(g, GroupSucceeded, "")
 	case GroupSucceeded:
 		if o.State == ObservedFailed && a.isOpen(g) {
@@ -314,8 +307,7 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 
 // isOpen reports whether a group's wave is the open one of a rollout that moves forward.
 func (a *walk) isOpen(g *catalogv1.RolloutGroup) bool {
-	return g.Wave == a.r.Wave && !Ended(a.r) && a.r.Phase != RolloutRollingBack &&
-		a.r.ResumePhase != RolloutRollingBack && a.r.Waves[g.Wave].Opened != nil
+	return g.Wave == a.r.Wave && !Ended(a.r) && !isBack(a.r) && a.r.Waves[g.Wave].Opened != nil
 }
 
 // observeUnreleased handles a group that is not released.
@@ -354,7 +346,7 @@ func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 	case ObservedOffline, ObservedFrozen:
 		switch a.r.Plan.Waves[g.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.step(a.r, fanout, fmt.Sprintf("%s: waited for no more: %s", g.Group, awayReason(o)))
+			a.warn(a.r, "%s: waited for no more: %s", g.Group, awayReason(o))
 			return a.set(g, GroupOffline, awayReason(o))
 		case OnOfflineFail:
 			a.failGroup(g, awayReason(o))

@@ -2,38 +2,45 @@ package catalog
 
 import (
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A promotion can be repeated for groups that the first one left out. When the last one goes back, all of them do: people see one
-// release.
+// A promotion can be repeated for the groups that the first one left out. People see these rollouts as one
+// release, so a rollback of the last one removes the layers of all of them.
 
-// takeBackRepeated rolls back the rollouts that this one repeated.
-func (a *walk) takeBackRepeated(repeated []*catalogv1.Rollout, actor, reason string) {
-	for _, x := range repeated {
-		under := &walk{edit: a.edit, r: a.rollout(x.Id)}
-		under.r.Version++
-		under.startRollback(under.r, a.r.Reason, actor, reason)
-		a.step(under.r, fanout, "rolling back: rollout "+a.r.Id+" had repeated it")
-		a.advance(under.r, observed{})
+// repeats reports whether a rollout repeats an earlier one. It has the same images and all of its groups, and
+// either the earlier one missed a group, or the later one brings nothing new.
+func repeats(r, earlier *catalogv1.Rollout) bool {
+	images, theirs := slices.Concat(r.Items, r.Unchanged), slices.Concat(earlier.Items, earlier.Unchanged)
+	if len(images) != len(theirs) ||
+		slices.ContainsFunc(theirs, func(it *catalogv1.RolloutItem) bool { return !hasImage(images, it) }) ||
+		slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return !hasGroup(r, g.Group) }) {
+		return false
 	}
+	return slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }) ||
+		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return changes(r, it.Target.GetDigest()) })
 }
 
-// repeated returns the ended rollouts that a rollout repeated, also those that were repeated before.
+// hasImage reports whether one of the items has the ref and the image of another.
+func hasImage(items []*catalogv1.RolloutItem, it *catalogv1.RolloutItem) bool {
+	return slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool {
+		return itemRef(x) == itemRef(it) && sameTarget(x.Target, it.Target)
+	})
+}
+
+// repeated returns the earlier rollouts of the same release that go back together with a rollout. They are ended
+// and unsettled. Each of their refs is covered by a rollout of the release, or by one with the same image.
 func (s *state) repeated(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
-	if s.groupLevel < 3 {
-		return nil
-	}
-	chain := map[string]bool{r.Id: true}
+	release := map[string]bool{r.Id: true}
+	inRelease := func(it *catalogv1.RolloutItem) bool { return release[s.coveredBy(it)] }
+	elsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.coveredBySame(it) }
 	for found := true; found; {
 		found = false
 		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-			over := func(it *catalogv1.RolloutItem) bool { return chain[it.SupersededBy] }
-			if !chain[x.Id] && Ended(x) && !x.Settled && repeats(r, x) && slices.ContainsFunc(x.Items, over) &&
-				!slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return !over(it) && !s.inAnother(it) }) {
-				chain[x.Id], found = true, true
+			if !release[x.Id] && Ended(x) && !x.Settled && slices.ContainsFunc(x.Items, inRelease) &&
+				!slices.ContainsFunc(x.Items, elsewhere) && repeats(r, x) {
+				release[x.Id], found = true, true
 				out = append(out, x)
 			}
 			return true
@@ -42,36 +49,38 @@ func (s *state) repeated(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	return out
 }
 
-// inAnother reports whether another product has taken over the image of an item, and not replaced it.
-func (s *state) inAnother(it *catalogv1.RolloutItem) bool {
-	own := itemOf(s.rollout(it.SupersededBy), itemRef(it))
-	return own != nil && sameTarget(own.Target, it.Target)
+// coveredBySame reports whether the rollout that covers an item has the same image.
+func (s *state) coveredBySame(it *catalogv1.RolloutItem) bool {
+	return hasImage(s.rollout(it.SupersededBy).GetItems(), it)
 }
 
-// repeats reports whether a rollout has the same images as another one, all its groups, and some that the other one left out.
-// Or it brought nothing new: then people want what the other one did undone.
-func repeats(r, other *catalogv1.Rollout) bool {
-	images, theirs := slices.Concat(r.Items, r.Unchanged), slices.Concat(other.Items, other.Unchanged)
-	if len(images) != len(theirs) || slices.ContainsFunc(theirs, func(it *catalogv1.RolloutItem) bool {
-		return !slices.ContainsFunc(images, func(own *catalogv1.RolloutItem) bool {
-			return itemRef(own) == itemRef(it) && sameTarget(own.Target, it.Target)
-		})
-	}) || slices.ContainsFunc(other.Groups, func(g *catalogv1.RolloutGroup) bool {
-		return !slices.ContainsFunc(r.Groups, func(own *catalogv1.RolloutGroup) bool { return own.Group == g.Group })
-	}) {
-		return false
+// anyRepetition reports whether match is true for a rollout that covers and repeats r, or in turn for a repetition
+// of that one. find returns the rollout that covers an item, or nil to ignore it. Covers can form a cycle,
+// because a shared layer may be inserted below others.
+func anyRepetition(
+	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
+) bool {
+	seen := map[string]bool{}
+	for todo := []*catalogv1.Rollout{r}; len(todo) > 0; todo = todo[1:] {
+		for _, it := range todo[0].Items {
+			if by := find(it); by != nil && !seen[by.Id] && repeats(by, todo[0]) {
+				if match(by) {
+					return true
+				}
+				seen[by.Id], todo = true, append(todo, by)
+			}
+		}
 	}
-	return slices.ContainsFunc(other.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }) ||
-		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return changes(r, it.Target.GetDigest()) })
+	return false
 }
 
-// SettleDue reports whether a rollout can no longer be rolled back at a time. The next observation of any rollout then marks it as
-// settled. One that was repeated stays as long as the last repetition: they go back together.
-func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
-
-func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
-	return SettleDue(r, now) && !slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool {
-		by := s.rollout(it.SupersededBy)
-		return s.groupLevel >= 3 && by != nil && !by.Settled && repeats(by, r) && !s.settleDue(by, now)
-	})
+// isBeingRepeated reports whether a rollout has a repetition that is running, or that top has just ended.
+func (e *edit) isBeingRepeated(r, top *catalogv1.Rollout) bool {
+	find := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
+		if it.SupersededBy == top.Id {
+			return nil
+		}
+		return e.readRollout(it.SupersededBy)
+	}
+	return anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !Ended(by) || by.SupersededBy == top.Id })
 }

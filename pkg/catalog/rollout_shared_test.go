@@ -24,7 +24,7 @@ func TestRollouts_Shared(t *testing.T) {
 		apply := func(c *catalogv1.Change) error {
 			clock++
 			before := m.Snapshot()
-			err := m.Apply(&catalogv1.Command{Actor: "ann", Time: timestamppb.New(time.Unix(clock, 0)), Level: 3, Changes: []*catalogv1.Change{c}})[0].Err
+			err := m.Apply(&catalogv1.Command{Actor: "ann", Time: timestamppb.New(time.Unix(clock, 0)), Level: catalog.FeatureLevel, Changes: []*catalogv1.Change{c}})[0].Err
 			checkInvariants(t, m.Snapshot())
 			checkWhole(t, m.Snapshot())
 			checkShared(t, before, m.Snapshot(), c)
@@ -40,7 +40,7 @@ func TestRollouts_Shared(t *testing.T) {
 			}
 			t.Fatalf("%s does not end: %v", id, m.Snapshot().Rollout(id))
 		}
-		if err := apply(&catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: 3}}}); err != nil {
+		if err := apply(&catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: catalog.FeatureLevel}}}); err != nil {
 			t.Fatal(err)
 		}
 		var ids []string
@@ -77,7 +77,7 @@ func TestRollouts_RegionByRegion(t *testing.T) {
 		}
 	}
 	must("hq found e1")
-	must("hq level 3")
+	must("hq level 4")
 	must("hq publish web:v OLD")
 	const regions = 40
 	for i := range regions {
@@ -99,7 +99,7 @@ func TestRollouts_RegionByRegion(t *testing.T) {
 func TestHalfWay(t *testing.T) {
 	t.Parallel()
 	s := newStage()
-	for _, line := range []string{"hq found e1", "hq level 3", "hq publish web:v OLD", "hq start r1 web:v=NEW canary(hq/a) rest(hq/b)",
+	for _, line := range []string{"hq found e1", "hq level 4", "hq publish web:v OLD", "hq start r1 web:v=NEW canary(hq/a) rest(hq/b)",
 		"hq observe r1 hq/a=staged", "hq observe r1 hq/a=delivered", "hq start r2 web:v=FIX one(hq/a,hq/b) supersede"} {
 		if out := s.run(t, line); strings.HasPrefix(out, "refused") {
 			t.Fatal(line, ": ", out)
@@ -135,7 +135,7 @@ func TestHalfWay_RegionFirst(t *testing.T) {
 			t.Errorf("%v have some groups, want %v", got, want)
 		}
 	}
-	for _, line := range []string{"hq found e1", "hq level 3", "hq publish web:v OLD", "hq start r1 web:v=NEW one(hq/a)",
+	for _, line := range []string{"hq found e1", "hq level 4", "hq publish web:v OLD", "hq start r1 web:v=NEW one(hq/a)",
 		"hq observe r1 hq/a=staged", "hq observe r1 hq/a=delivered", "hq start r2 web:v=NEW one(hq/a,hq/b)",
 		"hq observe r2 hq/a=staged hq/b=staged", "hq observe r2 hq/a=delivered hq/b=delivered"} {
 		if out := s.run(t, line); strings.HasPrefix(out, "refused") {
@@ -200,7 +200,7 @@ func TestShowsAgain(t *testing.T) {
 		}
 	}
 	run("hq found e1")
-	run("hq level 3")
+	run("hq level 4")
 	for _, v := range []string{"A", "B", "C", "D"} {
 		run("hq start r" + v + " web:v=" + v + " one(hq/a) all")
 		run("hq observe r" + v + " hq/a=staged")

@@ -29,10 +29,9 @@ func (s *Snapshot) WhyHeld(ref Ref) string {
 	return ""
 }
 
-func (s *state) whyHeld(ref Ref, r *catalogv1.Rollout) string {
-	if s.groupLevel < 3 {
-		return underRollout(ref, r).Message
-	}
+func (s *state) whyHeld(ref Ref, r *catalogv1.Rollout) string { return s.groupRules().whyHeld(ref, r) }
+
+func (current) whyHeld(ref Ref, r *catalogv1.Rollout) string {
 	return fmt.Sprintf("%s is under rollout %s, which is %s: wait for its end, abort it, or push a fix under another tag "+
 		"and run: fanoutctl promote %s:TAG --as %s --supersede --others finish", ref, r.Id, r.Phase, ref.Repository, ref.Tag)
 }
@@ -51,65 +50,82 @@ func (m *Machine) startRollout(s *catalogv1.StartRollout, actor string) ([]Ref, 
 	if err := validateStart(given, actor); err != nil {
 		return nil, err
 	}
-	if len(given.Items) == 0 && m.level < 3 {
-		return nil, refuse(ErrInvalid, "no refs change")
-	}
-	if n := len(given.Items); m.level < 3 && n > maxItemsBefore {
-		return nil, refuse(ErrInvalid, "%d refs: 1 to %d move together; upgrade all members of headquarters to move up "+
-			"to %d", n, maxItemsBefore, maxItems)
-	}
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}
-	if err := m.refuseRolledBack(s); err != nil {
-		return nil, err
-	}
-	if err := m.refuseUnapproved(given); err != nil {
-		return nil, err
-	}
 	e := m.edit("rollout/" + given.Id)
-	if err := e.supersede(given, s, actor); err != nil {
+	if err := e.rules.start(e, s, actor); err != nil {
 		return nil, err
 	}
-	r := newRollout(given, actor, m.level)
-	r.Started = e.now()
-	e.rollouts[r.Id] = r
-	if err := m.keepRelease(r, given); err != nil {
-		return nil, err
-	}
-	for i, it := range r.Items {
-		if err := e.stage(r, i, it); err != nil {
-			return nil, err
-		}
-	}
-	e.step(r, actor, "started")
-	if len(r.Items) == 0 {
-		e.endUnchanged(r)
-		return e.commit(Ref{}), nil
-	}
-	if s.DespiteRollback != "" && m.level >= 3 {
-		e.step(r, actor, fmt.Sprintf("started although images were rolled back: %s", s.DespiteRollback))
-	}
-	e.advance(r, observed{})
 	return e.commit(Ref{}), nil
 }
 
-// newRollout returns a rollout in its initial state.
-func newRollout(given *catalogv1.Rollout, actor string, level uint32) *catalogv1.Rollout {
+// start checks a new rollout against the policies, takes over its refs, and adds its layers.
+func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal {
+	if err := e.m.refuseRolledBack(s); err != nil {
+		return err
+	}
+	if err := e.m.refuseUnapproved(s.Rollout); err != nil {
+		return err
+	}
+	if err := e.takeOver(s, actor); err != nil {
+		return err
+	}
+	r := e.newRollout(s.Rollout, actor)
+	if err := validateReleaseFile(s.Rollout.Release); err != nil {
+		return err
+	}
+	r.Release = proto.CloneOf(s.Rollout.Release)
+	for _, it := range s.Rollout.Unchanged {
+		r.Unchanged = append(r.Unchanged, proto.CloneOf(it))
+	}
+	for _, it := range r.Items { // only the machine sets these
+		e.cover(it, "")
+		it.Replaced, it.Shared = false, false
+	}
+	for i, it := range r.Items {
+		e.settleBelow(e.record(itemRef(it)), r)
+		if err := e.addLayer(r, i); err != nil {
+			return err
+		}
+	}
+	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, "started")
+	if len(r.Items) == 0 {
+		e.endUnchanged(r)
+		return nil
+	}
+	if s.DespiteRollback != "" {
+		e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK,
+			"started although images were rolled back: "+s.DespiteRollback)
+	}
+	e.advance(r, observed{})
+	return nil
+}
+
+// refuseTooMany refuses a new rollout if too many are running, not counting those that it ends.
+func (s *state) refuseTooMany(ending int) *Refusal {
+	running := 0
+	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		if !Ended(r) {
+			running++
+		}
+		return true
+	})
+	if running-ending >= maxActive {
+		return refuse(ErrInvalid, "%d rollouts are already running: end some", running)
+	}
+	return nil
+}
+
+// newRollout adds a rollout in its initial state, with the items and the plan of the given one.
+func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
 	r := &catalogv1.Rollout{Id: given.Id, Plan: proto.CloneOf(given.Plan), Phase: RolloutPending, Actor: actor,
-		Version: 1, Traceparent: given.Traceparent}
+		Started: e.now(), Version: 1, Traceparent: given.Traceparent}
+	e.rollouts[r.Id] = r
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
-		if level >= 3 {
-			it.SupersededBy, it.Replaced, it.Shared = "", false, false
-		}
 		it.Referrers = unite(nil, it.Referrers)
 		r.Items = append(r.Items, it)
-	}
-	if level >= 3 {
-		for _, it := range given.Unchanged {
-			r.Unchanged = append(r.Unchanged, proto.CloneOf(it))
-		}
 	}
 	for i, w := range r.Plan.Waves {
 		slices.Sort(w.Groups)
@@ -125,8 +141,8 @@ func newRollout(given *catalogv1.Rollout, actor string, level uint32) *catalogv1
 
 const unchangedReason = "it changed nothing: all groups had its images before"
 
-// endUnchanged ends a rollout of images that all groups have: it is only a record of a release. Others keep the refs, and
-// can be rolled back.
+// endUnchanged ends a rollout whose images all groups have already. It has no layers, and only records a release.
+// The rollouts that brought the images can still be rolled back.
 func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	for _, w := range r.Waves {
 		w.Phase = WaveSkipped
@@ -136,70 +152,5 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	}
 	r.Wave, r.Settled = uint32(len(r.Waves)), true
 	e.end(r, RolloutSucceeded, unchangedReason)
-	e.step(r, fanout, RolloutSucceeded)
-}
-
-// stage adds a release that names no group yet to the record of an item.
-func (e *edit) stage(r *catalogv1.Rollout, i int, it *catalogv1.RolloutItem) *Refusal {
-	ref := itemRef(it)
-	rec := e.record(ref)
-	if rec == nil {
-		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}
-		e.records[ref] = rec
-	}
-	e.finalizeBelow(rec, r)
-	for _, g := range r.Groups {
-		g.Before[i] = shownDigest(rec, g.Group)
-	}
-	referrers := it.Referrers
-	for _, c := range Content(rec) {
-		if sameTarget(c.Descriptor, it.Target) {
-			referrers = unite(c.Referrers, referrers)
-		}
-	}
-	rec.Releases = append(rec.Releases, &catalogv1.Release{
-		Target: it.Target, Referrers: referrers, Rollout: r.Id, Traceparent: r.Traceparent})
-	return e.checkSize(ref, rec, r)
-}
-
-// shownDigest returns the digest that a group should have; "" for none.
-func shownDigest(rec *catalogv1.Record, group string) string {
-	if rel := releaseOf(rec, group); rel != nil {
-		return rel.Target.GetDigest()
-	}
-	return TagDigest(rec)
-}
-
-// checkSize refuses a record that would become too large if the rollout named all groups of its plan. One place
-// is reserved for a push, and a few for releases to all groups, which free the others.
-func (e *edit) checkSize(ref Ref, rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
-	kept, paths := 0, 0
-	for _, rel := range rec.Releases {
-		if rel.Rollout != "" {
-			kept++
-		}
-		for _, g := range rel.Groups {
-			paths += len(g)
-		}
-	}
-	for _, g := range r.Groups {
-		paths += len(g.Group)
-	}
-	most := maxReleases - 4
-	if r.Plan.AllGroups {
-		most = maxReleases - 1
-	}
-	if kept > most || paths > maxReleasePaths-maxText {
-		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
-			"of them to all groups first", ref, kept-1)
-	}
-	return tooManyReferrers(ref, rec)
-}
-
-func tooManyReferrers(ref Ref, rec *catalogv1.Record) *Refusal {
-	if n := countReferrers(rec); n > maxReferrers {
-		return refuse(ErrInvalid, "%s: %d referrers, at most %d can be kept: delete some at headquarters and "+
-			"publish under a new tag", ref, n, maxReferrers)
-	}
-	return nil
+	e.step(r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, RolloutSucceeded)
 }

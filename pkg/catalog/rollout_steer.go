@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -40,8 +39,15 @@ func (m *Machine) steerRollout(s *catalogv1.SteerRollout, actor string) ([]Ref, 
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", r.Id, r.Phase)
 	}
 	r.Version++
-	a := &walk{edit: e, r: r}
-	var err *Refusal
+	if err := e.rules.steer(&walk{edit: e, r: r}, s, actor); err != nil {
+		return nil, err
+	}
+	e.advance(r, observed{})
+	return e.commit(Ref{}), nil
+}
+
+// steer applies the verb of a command, and adds its step.
+func (current) steer(a *walk, s *catalogv1.SteerRollout, actor string) (err *Refusal) {
 	switch s.Verb {
 	case SteerPause:
 		err = a.steerPause(s, actor)
@@ -60,21 +66,37 @@ func (m *Machine) steerRollout(s *catalogv1.SteerRollout, actor string) ([]Ref, 
 	default:
 		err = unknownVerb(s)
 	}
-	if err != nil {
-		return nil, err
+	if err == nil {
+		a.noteSteering(s, actor)
 	}
+	return err
+}
+
+var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
+	SteerPause:    catalogv1.RolloutStep_KIND_PAUSED,
+	SteerResume:   catalogv1.RolloutStep_KIND_RESUMED,
+	SteerApprove:  catalogv1.RolloutStep_KIND_APPROVED,
+	SteerReject:   catalogv1.RolloutStep_KIND_REJECTED,
+	SteerSkip:     catalogv1.RolloutStep_KIND_SKIPPED,
+	SteerRetry:    catalogv1.RolloutStep_KIND_RETRIED,
+	SteerAbort:    catalogv1.RolloutStep_KIND_ABORTED,
+	SteerRollback: catalogv1.RolloutStep_KIND_ROLLING_BACK,
+	SteerContinue: catalogv1.RolloutStep_KIND_CONTINUED,
+}
+
+// noteSteering adds the step for a command.
+func (a *walk) noteSteering(s *catalogv1.SteerRollout, actor string) {
 	text := s.Verb
-	if s.Verb == SteerContinue || s.Verb == SteerRollback && a.pastFreezes(s, actor) != nil {
-		text = strings.Join([]string{s.Verb, "past", s.Past}, " ")
+	if s.Verb == SteerContinue || s.Verb == SteerRollback && s.Past == PastFreezes {
+		text += " past " + s.Past
 	}
 	for _, w := range []string{s.Group, s.Reason} {
 		if w != "" {
 			text += ": " + w
 		}
 	}
-	e.step(r, actor, text)
-	e.advance(r, observed{})
-	return e.commit(Ref{}), nil
+	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], Text: text,
+		LostRight: clip(s.LostRight, maxText)})
 }
 
 func unknownVerb(s *catalogv1.SteerRollout) *Refusal {
@@ -104,7 +126,7 @@ func (a *walk) steerResume() *Refusal {
 	back := r.ResumePhase == RolloutRollingBack
 	r.Phase, r.ResumePhase, r.Reason = r.ResumePhase, "", ""
 	if !back {
-		a.regain(r)
+		a.uncover(r)
 	}
 	if back || int(r.Wave) >= len(r.Waves) {
 		return nil
@@ -115,7 +137,7 @@ func (a *walk) steerResume() *Refusal {
 		if g.Result == GateFailed {
 			g.Result, g.Waited, g.At = GateWaiting, durationpb.New(0), a.now()
 			g.Good, g.Bad = 0, 0
-			if a.m.level >= 3 && gateIn(r.Plan.Waves[r.Wave], g).GetApproval() != nil {
+			if gateIn(r.Plan.Waves[r.Wave], g).GetApproval() != nil {
 				g.By, g.Detail = "", "" // who rejected it, and why, is in the steps
 			}
 		}
@@ -153,11 +175,10 @@ func (a *walk) decideApproval(s *catalogv1.SteerRollout, actor string) *Refusal 
 
 // steerGroup skips a group, or tries it again.
 func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
-	i := slices.IndexFunc(a.r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Group == s.Group })
-	if i < 0 {
+	g := groupOf(a.r, s.Group)
+	if g == nil {
 		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(s.Group))
 	}
-	g := a.r.Groups[i]
 	if s.Verb == SteerSkip {
 		switch g.Phase {
 		case GroupSkipped:
@@ -201,7 +222,7 @@ func (a *walk) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
 	case Ended(a.r):
 		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.r.Id, a.r.Phase)
 	}
-	if a.m.level >= 3 && isBack(a.r) { // every group was told to go back: nobody waits for the last ones any more
+	if isBack(a.r) { // the layers name no group any more, so this only stops waiting for the last groups
 		a.end(a.r, RolloutRolledBack, reasonBy("rolled back without waiting", actor, s.Reason))
 		return nil
 	}

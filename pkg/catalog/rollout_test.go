@@ -68,7 +68,7 @@ func TestRollouts_HotfixForgotten(t *testing.T) {
 					}
 				}
 			}
-			run("hq found e1\nhq level 3\nhq publish api:v A\nhq publish web:v A\n" +
+			run("hq found e1\nhq level 4\nhq publish api:v A\nhq publish web:v A\n" +
 				"hq start r1 api:v=B web:v=B one(hq/a) two(hq/b) all\nhq observe r1 hq/a=staged hq/b=staged\n" +
 				"hq start fix api:v=C hotfix(hq/a) supersede others=finish\nhq observe fix hq/a=staged\n" + tc.then)
 			for i := range 205 {

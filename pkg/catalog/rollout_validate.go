@@ -13,7 +13,6 @@ import (
 // Bounds of a rollout. They keep it, and each record that it moves, below MaxItem.
 const (
 	maxItems       = 256
-	maxItemsBefore = 32 // before feature level 3
 	maxWaves       = 64
 	maxPlanGroups  = 8192
 	maxPlanPaths   = 384 << 10 // bytes of all paths

@@ -482,30 +482,40 @@ func TestScenarios(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := newStage()
-			var got strings.Builder
-			for line := range strings.Lines(string(data)) {
-				line = strings.TrimRight(line, "\n")
-				if strings.HasPrefix(line, ">") {
-					continue
-				}
-				got.WriteString(line + "\n")
-				if line == "" || strings.HasPrefix(line, "#") {
-					continue
-				}
-				for out := range strings.Lines(s.run(t, line)) {
-					got.WriteString("> " + out)
-				}
-			}
+			got := play(t, string(data), strings.NewReplacer())
 			if *rewrite {
-				if err := os.WriteFile(file, []byte(got.String()), 0o644); err != nil {
+				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 					t.Fatal(err)
 				}
 				return
 			}
-			if diff := gocmp.Diff(string(data), got.String()); diff != "" {
+			if diff := gocmp.Diff(string(data), got); diff != "" {
 				t.Errorf("-want +got (go test -rewrite updates the file):\n%s", diff)
+			}
+			// Level 4 stores more than level 3, and users must see no difference.
+			if diff := gocmp.Diff(got, play(t, string(data), strings.NewReplacer(" level 3", " level 4"))); diff != "" {
+				t.Errorf("-level 3 +level 4:\n%s", diff)
 			}
 		})
 	}
+}
+
+// play runs a scenario with some words replaced, and returns its lines with their present output.
+func play(t *testing.T, scenario string, words *strings.Replacer) string {
+	s := newStage()
+	var got strings.Builder
+	for line := range strings.Lines(scenario) {
+		line = strings.TrimRight(line, "\n")
+		if strings.HasPrefix(line, ">") {
+			continue
+		}
+		got.WriteString(line + "\n")
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		for out := range strings.Lines(s.run(t, words.Replace(line))) {
+			got.WriteString("> " + out)
+		}
+	}
+	return got.String()
 }

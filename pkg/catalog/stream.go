@@ -388,7 +388,7 @@ func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
 			rec, _ := m.get(itemRef(it))
-			if !Ended(r) && !m.taken(it) && !slices.ContainsFunc(rec.GetReleases(),
+			if !Ended(r) && !m.covered(it) && !slices.ContainsFunc(rec.GetReleases(),
 				func(rel *catalogv1.Release) bool { return rel.Rollout == r.Id }) {
 				err = corrupt("rollout %s is running, but %s has no release of it", r.Id, itemRef(it))
 			}

@@ -16,7 +16,7 @@ func (m *Machine) keepUndone(r *catalogv1.Rollout) {
 	if w := RefusedBy(r); u == nil && w != nil {
 		u, wave = &catalogv1.Undone{By: fanout, At: r.Ended, Reason: w.Reason}, w.Name
 	}
-	if m.level < ArchiveLevel || u == nil && r.GetPhase() != RolloutSucceeded {
+	if u == nil && r.GetPhase() != RolloutSucceeded {
 		return
 	}
 	list := slices.DeleteFunc(slices.Clone(m.undone), func(x *catalogv1.UndoneImage) bool {

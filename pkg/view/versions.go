@@ -174,7 +174,7 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 func had(r *catalogv1.Rollout, group string, i int) bool {
 	if i >= len(r.GetItems()) { // only groups that joined later may lack it
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
-			return strings.HasPrefix(s.GetText(), "joined: "+group+": ")
+			return catalog.TypedStep(s).GetJoined() == group
 		})
 	}
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {

@@ -55,7 +55,7 @@ func (s *Server) startRollout(
 	if err := mayPublish(ctx, items); err != nil { // the request may name another target
 		return nil, err
 	}
-	if policy := rollout.Unapproved(s.Parts.Node.Catalog(), p, items); policy != nil && p.GetAllGroups() {
+	if policy := s.Parts.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
 		p.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
 			"requires an approval, and the plan has none before its wave", policy.GetName()))

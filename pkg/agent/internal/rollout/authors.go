@@ -3,7 +3,6 @@ package rollout
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -31,7 +30,8 @@ func movesForward(r *catalogv1.Rollout) bool {
 		r.GetResumePhase() != catalog.RolloutRollingBack
 }
 
-// lost returns why nobody is responsible any more for what a person did to a rollout at some time; "" if somebody is.
+// lost returns why the person who started or approved a rollout at some time no longer has that right. It returns ""
+// if the person still has it, or if somebody who has it resumed the rollout since.
 func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, by string, at time.Time) string {
 	action := Action(verb, r.GetItems())
 	action.Group = hq
@@ -41,9 +41,9 @@ func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb
 	}
 	paused := false // for this person
 	for _, s := range r.GetSteps() {
-		paused = paused || s.GetActor() == "fanout" && strings.HasPrefix(s.GetText(), catalog.SteerPause+": "+by+", ")
-		did, _, _ := strings.Cut(s.GetText(), ":")
-		resumed := did == catalog.SteerResume || strings.HasPrefix(did, catalog.SteerContinue+" ")
+		s = catalog.TypedStep(s)
+		paused = paused || s.GetLostRight() == by
+		resumed := s.GetKind() == catalogv1.RolloutStep_KIND_RESUMED || s.GetKind() == catalogv1.RolloutStep_KIND_CONTINUED
 		when := s.GetAt().AsTime()
 		if !resumed || when.Before(at) || !paused && !when.After(t.GetChangedAt().AsTime()) {
 			continue // a resume counts only after the loss
@@ -59,6 +59,12 @@ func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb
 
 // LostApproval returns why the last approval of a rollout no longer counts; "" if it does, or if none is needed.
 func LostApproval(t *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
+	_, why := lostApprover(t, hq, r)
+	return why
+}
+
+// lostApprover is LostApproval, and also returns the person who approved.
+func lostApprover(t *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
 	var last *catalogv1.RolloutGate
 	for i, w := range r.GetWaves() {
 		plan := r.GetPlan().GetWaves()[i]
@@ -73,22 +79,23 @@ func LostApproval(t *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
 		}
 	}
 	if last.GetResult() != catalog.GatePassed || !movesForward(r) { // or the next approval is being asked for
-		return ""
+		return "", ""
 	}
 	if why := lost(t, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime()); why != "" {
-		return fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
+		return last.GetBy(), fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
 			last.GetBy(), why, r.GetId())
 	}
-	return ""
+	return "", ""
 }
 
-// pauseWithoutAuthor pauses a rollout for which nobody is responsible any more, and reports whether it is one.
+// pauseWithoutAuthor pauses a rollout if nobody is responsible for it any more, and reports whether that is the case.
 func (c *Controller) pauseWithoutAuthor(ctx context.Context, t *catalogv1.Access, r *catalogv1.Rollout) bool {
 	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
 		return false
 	}
-	reason := LostApproval(t, c.Group, r)
+	person, reason := lostApprover(t, c.Group, r)
 	if why := lost(t, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
+		person = r.GetActor()
 		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
 			r.GetActor(), why)
 	}
@@ -96,7 +103,7 @@ func (c *Controller) pauseWithoutAuthor(ctx context.Context, t *catalogv1.Access
 		return false
 	}
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-		Id: r.GetId(), Verb: catalog.SteerPause, Reason: oneLineUpTo(reason, maxGroupReason)}}})
+		Id: r.GetId(), Verb: catalog.SteerPause, Reason: oneLineUpTo(reason, maxGroupReason), LostRight: person}}})
 	if err != nil && ctx.Err() == nil {
 		c.Logger.Warn("can't pause a rollout; retrying every second", "rollout", r.GetId(), "error", err)
 	}

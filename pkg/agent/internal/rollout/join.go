@@ -6,34 +6,14 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// Unapproved returns the policy that keeps a release from groups that join; nil if none does. A plan that names only
-// headquarters needs no approval, and while no other group exists, it would count as a plan for all groups.
-// The catalog refuses all other plans that lack a required approval.
-func Unapproved(snap *catalog.Snapshot, p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
-	for _, w := range p.GetWaves() {
-		if len(w.GetGroups()) != 1 || grouppath.Parent(w.GetGroups()[0]) != "" || len(w.GetMatchLabels()) > 0 ||
-			slices.ContainsFunc(w.GetPatterns(), func(pattern string) bool { return pattern != w.GetGroups()[0] }) ||
-			slices.ContainsFunc(w.GetBefore(), func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }) {
-			return nil
-		}
-	}
-	for _, it := range items {
-		if policy := snap.PolicyFor(it.GetRepository()); policy.GetApproval() == catalog.ApprovalRequired {
-			return policy
-		}
-	}
-	return nil
-}
-
 // waveFor returns the wave of a rollout for a group that joined; -1: it has none. The policy may be newer than the
 // rollout, or an older version may have started it.
 func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
-	if Unapproved(snap, r.GetPlan(), r.GetItems()) != nil {
+	if snap.Withholds(r.GetPlan(), r.GetItems()) != nil {
 		return -1
 	}
 	return plan.WaveFor(r.GetPlan(), g)
@@ -50,7 +30,7 @@ func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, label
 
 // joined returns the groups that joined since a rollout started and that belong to one of its waves.
 func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
-	if o.snap.Level() < 3 || !catalog.TakesIn(r) {
+	if !catalog.TakesIn(r) {
 		return nil
 	}
 	has := map[string]bool{}
@@ -66,9 +46,8 @@ func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 	return out
 }
 
-// hotfixFirst reports whether a group that joined must get another rollout first, which took over refs of this one. Otherwise the
-// group would get the images that are being replaced. While this rollout runs, the catalog sees to that once the other one has the
-// group.
+// hotfixFirst reports whether a new group must first get a hotfix of this rollout. Otherwise it would get the images
+// that are being replaced. The catalog keeps that order itself if this rollout runs and the hotfix has the group.
 func (o *observer) hotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	return slices.ContainsFunc(hotfixes(o.snap, r), func(over *catalogv1.Rollout) bool {
 		has, reaches := willReach(o.snap, over, g)
@@ -90,7 +69,8 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 	return out
 }
 
-// willReach reports whether a rollout will still release to a group, and has it already. Otherwise the group joins it soon.
+// willReach reports whether a group is in a rollout, and whether the rollout will still release to it. A group that
+// is not in it may join it soon.
 func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (has, reaches bool) {
 	if slices.ContainsFunc(r.GetGroups(), func(x *catalogv1.RolloutGroup) bool { return x.GetGroup() == g.Path }) {
 		return true, catalog.Unreached(r)[g.Path]
@@ -98,8 +78,9 @@ func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (has,
 	return false, waveFor(snap, r, g) >= 0
 }
 
-// behind returns the rollout that a group must get before another one, whose wave for the group has come; nil: there is none.
-func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) *catalogv1.Rollout {
+// behind returns the rollout for which a group waits although its wave of r is open, or nil if there is none. waiting
+// has the rollouts that wait for r, because covers can form a cycle.
+func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
 	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {
 		if x.GetGroup() == g.Path {
@@ -110,10 +91,10 @@ func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) *catalog
 		return nil
 	}
 	for _, over := range hotfixes(snap, r) {
-		if _, reaches := willReach(snap, over, g); !reaches {
+		if _, reaches := willReach(snap, over, g); !reaches || slices.Contains(waiting, over.GetId()) {
 			continue
 		}
-		if first := behind(snap, over, g); first != nil {
+		if first := behind(snap, over, g, append(waiting, r.GetId())...); first != nil {
 			return first
 		}
 		return over

@@ -12,13 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// logStep writes a line if a rollout starts, pauses, fails, goes back or ends. Steps in between are left out.
+// logStep writes a line if a rollout starts, pauses, fails, goes back or ends. It ignores other steps.
 func logStep(logger *slog.Logger, s Step) {
 	phase := s.Kind
 	text, reason, _ := strings.Cut(s.step.GetText(), ": ")
 	switch s.Kind {
 	case "started":
-		if text != "started" { // the reason why it started despite a rollback
+		if kindOf(s.step) == catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK { // the step before it is the start
 			return
 		}
 		phase = s.step.GetPhase()

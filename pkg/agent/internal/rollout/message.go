@@ -16,13 +16,13 @@ const (
 	// that a service takes, which has 2,048 bytes.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
-	// handover is how old a step may be that a new root reports in a chat. Its predecessor probably has reported older
-	// ones, and unlike other receivers, people can't leave out what they have read.
+	// handover is how old a step may be that a new root reports in a chat. The previous root has probably reported
+	// older ones, and people should not get a message twice.
 	handover = 2 * time.Minute
 )
 
-// messageOf returns what people are told about a step in a chat, in few lines: what happened, and who must do what. It
-// is empty for steps that change nothing for them.
+// messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It is empty for
+// steps that need no attention.
 func messageOf(s Step, now time.Time) string {
 	r := s.rollout
 	text, reason, _ := strings.Cut(s.step.GetText(), ": ")
@@ -38,7 +38,7 @@ func messageOf(s Step, now time.Time) string {
 	case s.Kind == "started":
 		what, reason = "started"+by, "waves "+waveNames(r)
 		command("Follow it", "watch")
-	case s.Kind == "wave" && reason == catalog.WaveAwaitingApproval:
+	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
 		asks, waits = true, r.GetPhase() == catalog.RolloutAwaitingApproval && isLast(s)
 		what, reason = "waits for approval", text+"; "+progressOf(r)
 		command("An approver has to decide", "approve")

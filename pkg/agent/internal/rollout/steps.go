@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -20,8 +21,8 @@ type StepFinder struct {
 	last   map[string]*stepPlace // by rollout
 }
 
-// stepPlace is a place in the history of a rollout: the time of the last step that was reported, and the IDs of those that were
-// reported of that time.
+// stepPlace is a place in the history of a rollout: the time of the last reported step, and the IDs of the reported
+// steps with that time.
 type stepPlace struct {
 	at   time.Time
 	told map[string]bool
@@ -95,13 +96,13 @@ func (f *StepFinder) update(r *catalogv1.Rollout) {
 	}
 }
 
-// stepIDs returns the IDs of a rollout's steps: their time, and their number among the steps of that time. The oldest steps of a
-// long history are dropped. Of the time that is then the first one, some may be missing, so their text takes the place of the
-// number: an ID never passes to another step.
+// stepIDs returns the IDs of a rollout's steps. An ID has the step's time and its number among the steps of that time.
+// If the oldest steps were dropped, some steps of the first remaining time may be missing. The others then get a hash
+// of their text instead of a number, so that an ID never passes to another step.
 func stepIDs(r *catalogv1.Rollout) []string {
 	steps := r.GetSteps()
 	out := make([]string, len(steps))
-	cut := len(steps) > 0 && steps[0].GetText() != "started"
+	cut := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
 	n := 0
 	for i, s := range steps {
 		at := s.GetAt().AsTime()
@@ -117,23 +118,37 @@ func stepIDs(r *catalogv1.Rollout) []string {
 	return out
 }
 
-// StepKinds maps the first word in the text of a step to its kind. All other steps are about a group.
-var StepKinds = map[string]string{
-	"started": "started", "superseded": "superseded", "paused": "paused", "pause": "paused", "resume": "resumed",
-	"succeeded": "succeeded", "failed": "failed",
-	"rolling": "rolling-back", "rollback": "rolling-back", "rolled-back": "rolled-back", "rolled": "rolled-back", "abort": "aborted",
-	"continue": "continued",
-	"approve":  "approved", "reject": "rejected",
-	"skip": "skipped", "retry": "retried", "check": "checked", "wave": "wave", "back": "back", "joined": "joined",
+// StepKinds has the name of each kind of step in events and notifications.
+var StepKinds = map[catalogv1.RolloutStep_Kind]string{
+	catalogv1.RolloutStep_KIND_STARTED:                  "started",
+	catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK: "started",
+	catalogv1.RolloutStep_KIND_SUPERSEDED:               "superseded",
+	catalogv1.RolloutStep_KIND_PAUSED:                   "paused",
+	catalogv1.RolloutStep_KIND_RESUMED:                  "resumed",
+	catalogv1.RolloutStep_KIND_CONTINUED:                "continued",
+	catalogv1.RolloutStep_KIND_APPROVED:                 "approved",
+	catalogv1.RolloutStep_KIND_REJECTED:                 "rejected",
+	catalogv1.RolloutStep_KIND_SKIPPED:                  "skipped",
+	catalogv1.RolloutStep_KIND_RETRIED:                  "retried",
+	catalogv1.RolloutStep_KIND_CHECKED:                  "checked",
+	catalogv1.RolloutStep_KIND_WAVE:                     "wave",
+	catalogv1.RolloutStep_KIND_JOINED:                   "joined",
+	catalogv1.RolloutStep_KIND_BACK:                     "back",
+	catalogv1.RolloutStep_KIND_WARNING:                  "group",
+	catalogv1.RolloutStep_KIND_SUCCEEDED:                "succeeded",
+	catalogv1.RolloutStep_KIND_FAILED:                   "failed",
+	catalogv1.RolloutStep_KIND_ABORTED:                  "aborted",
+	catalogv1.RolloutStep_KIND_ROLLING_BACK:             "rolling-back",
+	catalogv1.RolloutStep_KIND_ROLLED_BACK:              "rolled-back",
 }
 
-func stepKind(s *catalogv1.RolloutStep) string {
-	first, _, _ := strings.Cut(s.GetText(), " ")
-	if kind, ok := StepKinds[strings.TrimSuffix(first, ":")]; ok {
-		return kind
-	}
-	return "group"
+// kindOf returns the kind of a step.
+func kindOf(s *catalogv1.RolloutStep) catalogv1.RolloutStep_Kind {
+	return catalog.TypedStep(s).GetKind()
 }
+
+// stepKind returns the name of a step's kind. A kind that only a newer version knows counts as a warning.
+func stepKind(s *catalogv1.RolloutStep) string { return cmp.Or(StepKinds[kindOf(s)], "group") }
 
 // StepReason returns the reason of the event for a kind of step, such as RolloutRolledBack.
 func StepReason(kind string) string {

@@ -27,6 +27,188 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Kind is the reason for a cover.
+type Cover_Kind int32
+
+const (
+	// KIND_UNSPECIFIED is never stored.
+	Cover_KIND_UNSPECIFIED Cover_Kind = 0
+	// KIND_TAKEOVER means that the other rollout took the ref while this one was running, as a hotfix does.
+	Cover_KIND_TAKEOVER Cover_Kind = 1
+	// KIND_FOLLOW_UP means that the other rollout changed the ref after this one had ended.
+	Cover_KIND_FOLLOW_UP Cover_Kind = 2
+	// KIND_SHARED means that this rollout was rolled back, and the other one keeps the same image.
+	Cover_KIND_SHARED Cover_Kind = 3
+)
+
+// Enum value maps for Cover_Kind.
+var (
+	Cover_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "KIND_TAKEOVER",
+		2: "KIND_FOLLOW_UP",
+		3: "KIND_SHARED",
+	}
+	Cover_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"KIND_TAKEOVER":    1,
+		"KIND_FOLLOW_UP":   2,
+		"KIND_SHARED":      3,
+	}
+)
+
+func (x Cover_Kind) Enum() *Cover_Kind {
+	p := new(Cover_Kind)
+	*p = x
+	return p
+}
+
+func (x Cover_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Cover_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[0].Descriptor()
+}
+
+func (Cover_Kind) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[0]
+}
+
+func (x Cover_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Cover_Kind.Descriptor instead.
+func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51, 0}
+}
+
+// Kind says what happened.
+type RolloutStep_Kind int32
+
+const (
+	// KIND_UNSPECIFIED marks a step that was written before feature level 4.
+	RolloutStep_KIND_UNSPECIFIED RolloutStep_Kind = 0
+	// KIND_STARTED is the first step.
+	RolloutStep_KIND_STARTED RolloutStep_Kind = 1
+	// KIND_STARTED_DESPITE_ROLLBACK gives the reason why images that were rolled back ship again.
+	RolloutStep_KIND_STARTED_DESPITE_ROLLBACK RolloutStep_Kind = 2
+	// KIND_SUPERSEDED means that another rollout took over some or all refs.
+	RolloutStep_KIND_SUPERSEDED RolloutStep_Kind = 3
+	// KIND_PAUSED means that a person or fanout paused the rollout.
+	RolloutStep_KIND_PAUSED RolloutStep_Kind = 4
+	// KIND_RESUMED means that a person resumed the rollout.
+	RolloutStep_KIND_RESUMED RolloutStep_Kind = 5
+	// KIND_CONTINUED means that a person continued past a check, a window or failures.
+	RolloutStep_KIND_CONTINUED RolloutStep_Kind = 6
+	// KIND_APPROVED means that a person approved a gate.
+	RolloutStep_KIND_APPROVED RolloutStep_Kind = 7
+	// KIND_REJECTED means that a person rejected a gate.
+	RolloutStep_KIND_REJECTED RolloutStep_Kind = 8
+	// KIND_SKIPPED means that a person skipped a group.
+	RolloutStep_KIND_SKIPPED RolloutStep_Kind = 9
+	// KIND_RETRIED means that a person retried a group.
+	RolloutStep_KIND_RETRIED RolloutStep_Kind = 10
+	// KIND_CHECKED means that a check passed or was skipped.
+	RolloutStep_KIND_CHECKED RolloutStep_Kind = 11
+	// KIND_WAVE means that a wave entered a phase.
+	RolloutStep_KIND_WAVE RolloutStep_Kind = 12
+	// KIND_JOINED means that a new group joined the rollout.
+	RolloutStep_KIND_JOINED RolloutStep_Kind = 13
+	// KIND_BACK means that a late group caught up, or that refs returned from another rollout.
+	RolloutStep_KIND_BACK RolloutStep_Kind = 14
+	// KIND_WARNING reports a problem with a group, or an effect of another rollout.
+	RolloutStep_KIND_WARNING RolloutStep_Kind = 15
+	// KIND_SUCCEEDED means that the rollout succeeded.
+	RolloutStep_KIND_SUCCEEDED RolloutStep_Kind = 16
+	// KIND_FAILED means that the rollout failed.
+	RolloutStep_KIND_FAILED RolloutStep_Kind = 17
+	// KIND_ABORTED means that the rollout was aborted.
+	RolloutStep_KIND_ABORTED RolloutStep_Kind = 18
+	// KIND_ROLLING_BACK means that a rollback began, or was extended to frozen groups.
+	RolloutStep_KIND_ROLLING_BACK RolloutStep_Kind = 19
+	// KIND_ROLLED_BACK means that a rollback ended.
+	RolloutStep_KIND_ROLLED_BACK RolloutStep_Kind = 20
+)
+
+// Enum value maps for RolloutStep_Kind.
+var (
+	RolloutStep_Kind_name = map[int32]string{
+		0:  "KIND_UNSPECIFIED",
+		1:  "KIND_STARTED",
+		2:  "KIND_STARTED_DESPITE_ROLLBACK",
+		3:  "KIND_SUPERSEDED",
+		4:  "KIND_PAUSED",
+		5:  "KIND_RESUMED",
+		6:  "KIND_CONTINUED",
+		7:  "KIND_APPROVED",
+		8:  "KIND_REJECTED",
+		9:  "KIND_SKIPPED",
+		10: "KIND_RETRIED",
+		11: "KIND_CHECKED",
+		12: "KIND_WAVE",
+		13: "KIND_JOINED",
+		14: "KIND_BACK",
+		15: "KIND_WARNING",
+		16: "KIND_SUCCEEDED",
+		17: "KIND_FAILED",
+		18: "KIND_ABORTED",
+		19: "KIND_ROLLING_BACK",
+		20: "KIND_ROLLED_BACK",
+	}
+	RolloutStep_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED":              0,
+		"KIND_STARTED":                  1,
+		"KIND_STARTED_DESPITE_ROLLBACK": 2,
+		"KIND_SUPERSEDED":               3,
+		"KIND_PAUSED":                   4,
+		"KIND_RESUMED":                  5,
+		"KIND_CONTINUED":                6,
+		"KIND_APPROVED":                 7,
+		"KIND_REJECTED":                 8,
+		"KIND_SKIPPED":                  9,
+		"KIND_RETRIED":                  10,
+		"KIND_CHECKED":                  11,
+		"KIND_WAVE":                     12,
+		"KIND_JOINED":                   13,
+		"KIND_BACK":                     14,
+		"KIND_WARNING":                  15,
+		"KIND_SUCCEEDED":                16,
+		"KIND_FAILED":                   17,
+		"KIND_ABORTED":                  18,
+		"KIND_ROLLING_BACK":             19,
+		"KIND_ROLLED_BACK":              20,
+	}
+)
+
+func (x RolloutStep_Kind) Enum() *RolloutStep_Kind {
+	p := new(RolloutStep_Kind)
+	*p = x
+	return p
+}
+
+func (x RolloutStep_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RolloutStep_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[1].Descriptor()
+}
+
+func (RolloutStep_Kind) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[1]
+}
+
+func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RolloutStep_Kind.Descriptor instead.
+func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62, 0}
+}
+
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
 type Descriptor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4907,14 +5089,17 @@ type RolloutItem struct {
 	Target *Descriptor `protobuf:"bytes,5,opt,name=target,proto3" json:"target,omitempty"`
 	// referrers are the referrers of the target.
 	Referrers []*Descriptor `protobuf:"bytes,6,rep,name=referrers,proto3" json:"referrers,omitempty"`
-	// superseded_by is the ID of the rollout that took over this ref. Empty: none did. Feature level 3.
+	// superseded_by is the ID of the rollout that covers this ref: its layer lies above this rollout's. Empty:
+	// none does. Feature level 3.
 	SupersededBy string `protobuf:"bytes,10,opt,name=superseded_by,json=supersededBy,proto3" json:"superseded_by,omitempty"`
-	// replaced is set when the image of superseded_by has become what everybody shows. The release of this item then
-	// names only groups that the other rollout left out. Feature level 3.
+	// replaced is set when the image of superseded_by has become the base. The layer of this item then names
+	// only groups that the other rollout left out. Feature level 3.
 	Replaced bool `protobuf:"varint,11,opt,name=replaced,proto3" json:"replaced,omitempty"`
-	// shared is set when the rollout was rolled back, but superseded_by needs the same image, and took it over. So the ref
-	// stayed in that one's groups. Feature level 3.
-	Shared        bool `protobuf:"varint,12,opt,name=shared,proto3" json:"shared,omitempty"`
+	// shared is set when the rollout was rolled back, but superseded_by needs the same image. The ref stayed in
+	// the groups of that rollout. Feature level 3.
+	Shared bool `protobuf:"varint,12,opt,name=shared,proto3" json:"shared,omitempty"`
+	// cover says why superseded_by is set. Feature level 4.
+	Cover         *Cover `protobuf:"bytes,20,opt,name=cover,proto3" json:"cover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5012,6 +5197,77 @@ func (x *RolloutItem) GetShared() bool {
 	return false
 }
 
+func (x *RolloutItem) GetCover() *Cover {
+	if x != nil {
+		return x.Cover
+	}
+	return nil
+}
+
+// Cover says how a rollout's ref came to lie below another rollout.
+type Cover struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is the reason.
+	Kind Cover_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=fanout.catalog.v1.Cover_Kind" json:"kind,omitempty"`
+	// taken_by is the ID of the rollout that made a takeover. RolloutItem.superseded_by may name a later one.
+	TakenBy string `protobuf:"bytes,2,opt,name=taken_by,json=takenBy,proto3" json:"taken_by,omitempty"`
+	// taken_at is the time of a takeover.
+	TakenAt       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=taken_at,json=takenAt,proto3" json:"taken_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cover) Reset() {
+	*x = Cover{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cover) ProtoMessage() {}
+
+func (x *Cover) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cover.ProtoReflect.Descriptor instead.
+func (*Cover) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *Cover) GetKind() Cover_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return Cover_KIND_UNSPECIFIED
+}
+
+func (x *Cover) GetTakenBy() string {
+	if x != nil {
+		return x.TakenBy
+	}
+	return ""
+}
+
+func (x *Cover) GetTakenAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.TakenAt
+	}
+	return nil
+}
+
 // ReleaseFile describes the release file of a rollout.
 type ReleaseFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5030,7 +5286,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5042,7 +5298,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5055,7 +5311,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -5104,7 +5360,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5116,7 +5372,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5129,7 +5385,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -5177,7 +5433,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5445,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5458,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Undone) GetBy() string {
@@ -5250,7 +5506,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5262,7 +5518,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5275,7 +5531,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -5332,7 +5588,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5600,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5613,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -5433,7 +5689,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5445,7 +5701,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5458,7 +5714,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Exception) GetPast() string {
@@ -5524,7 +5780,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5792,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5805,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -5663,7 +5919,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5675,7 +5931,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5688,7 +5944,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -5766,7 +6022,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5778,7 +6034,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5791,7 +6047,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -5895,7 +6151,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5907,7 +6163,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +6176,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -5958,19 +6214,29 @@ type RolloutStep struct {
 	At *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	// actor is a user, or "fanout".
 	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
-	// text describes what happened.
+	// text describes what happened, for people. Programs read kind and the fields after it.
 	Text string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	// phase is the phase of the rollout after the change that contained this step.
 	Phase string `protobuf:"bytes,4,opt,name=phase,proto3" json:"phase,omitempty"`
 	// wave is the name of the wave that was open or next at that time; empty: all waves had ended.
-	Wave          string `protobuf:"bytes,5,opt,name=wave,proto3" json:"wave,omitempty"`
+	Wave string `protobuf:"bytes,5,opt,name=wave,proto3" json:"wave,omitempty"`
+	// kind says what happened. Feature level 4, like the fields below.
+	Kind RolloutStep_Kind `protobuf:"varint,10,opt,name=kind,proto3,enum=fanout.catalog.v1.RolloutStep_Kind" json:"kind,omitempty"`
+	// wave_phase is the phase that the wave entered, in a step of KIND_WAVE.
+	WavePhase string `protobuf:"bytes,11,opt,name=wave_phase,json=wavePhase,proto3" json:"wave_phase,omitempty"`
+	// joined is the path of the group, in a step of KIND_JOINED.
+	Joined string `protobuf:"bytes,12,opt,name=joined,proto3" json:"joined,omitempty"`
+	// returned_by is the ID of the rollout whose rollback returned refs, in a step of KIND_BACK.
+	ReturnedBy string `protobuf:"bytes,13,opt,name=returned_by,json=returnedBy,proto3" json:"returned_by,omitempty"`
+	// lost_right is as in SteerRollout, in a step of KIND_PAUSED.
+	LostRight     string `protobuf:"bytes,14,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5982,7 +6248,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5995,7 +6261,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -6033,6 +6299,41 @@ func (x *RolloutStep) GetWave() string {
 	return ""
 }
 
+func (x *RolloutStep) GetKind() RolloutStep_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return RolloutStep_KIND_UNSPECIFIED
+}
+
+func (x *RolloutStep) GetWavePhase() string {
+	if x != nil {
+		return x.WavePhase
+	}
+	return ""
+}
+
+func (x *RolloutStep) GetJoined() string {
+	if x != nil {
+		return x.Joined
+	}
+	return ""
+}
+
+func (x *RolloutStep) GetReturnedBy() string {
+	if x != nil {
+		return x.ReturnedBy
+	}
+	return ""
+}
+
+func (x *RolloutStep) GetLostRight() string {
+	if x != nil {
+		return x.LostRight
+	}
+	return ""
+}
+
 // StartRollout starts a rollout. Headquarters only.
 type StartRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6052,7 +6353,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6064,7 +6365,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6077,7 +6378,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -6122,14 +6423,17 @@ type SteerRollout struct {
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// past is what the verb continue ignores: check, window or failures. With the verb rollback, freezes means that
 	// groups that are frozen go back, too. Feature level 3.
-	Past          string `protobuf:"bytes,10,opt,name=past,proto3" json:"past,omitempty"`
+	Past string `protobuf:"bytes,10,opt,name=past,proto3" json:"past,omitempty"`
+	// lost_right is set when fanout pauses a rollout because the person who started or approved it lost the right
+	// to do so. It is the name of that person. Feature level 4.
+	LostRight     string `protobuf:"bytes,20,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6141,7 +6445,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6154,7 +6458,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -6192,6 +6496,13 @@ func (x *SteerRollout) GetPast() string {
 	return ""
 }
 
+func (x *SteerRollout) GetLostRight() string {
+	if x != nil {
+		return x.LostRight
+	}
+	return ""
+}
+
 // ObserveRollout reports what the leader of headquarters observed of a rollout. It is proposed when something
 // has changed, and from time to time while a rollout soaks or waits.
 type ObserveRollout struct {
@@ -6218,7 +6529,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6230,7 +6541,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6243,7 +6554,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -6308,7 +6619,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6320,7 +6631,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6333,7 +6644,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -6369,7 +6680,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6381,7 +6692,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6394,7 +6705,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -6448,7 +6759,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6460,7 +6771,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6473,7 +6784,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -6540,7 +6851,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6863,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +6876,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -6600,7 +6911,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6612,7 +6923,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6625,7 +6936,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -6652,7 +6963,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6664,7 +6975,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6677,7 +6988,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -6721,7 +7032,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6733,7 +7044,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6746,7 +7057,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetPlan) GetName() string {
@@ -6778,7 +7089,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6790,7 +7101,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6803,7 +7114,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -6848,7 +7159,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6860,7 +7171,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6873,7 +7184,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -6937,7 +7248,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6949,7 +7260,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6962,7 +7273,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7019,7 +7330,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7031,7 +7342,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7044,7 +7355,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -7093,7 +7404,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7105,7 +7416,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7118,7 +7429,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -7139,7 +7450,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7151,7 +7462,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7164,7 +7475,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -7565,7 +7876,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vtraceparent\x18\x12 \x01(\tR\vtraceparent\x128\n" +
 	"\arelease\x18\x14 \x01(\v2\x1e.fanout.catalog.v1.ReleaseFileR\arelease\x121\n" +
 	"\x06undone\x18\x15 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12<\n" +
-	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\"\xd8\x02\n" +
+	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\"\x88\x03\n" +
 	"\vRolloutItem\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -7579,7 +7890,17 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rsuperseded_by\x18\n" +
 	" \x01(\tR\fsupersededBy\x12\x1a\n" +
 	"\breplaced\x18\v \x01(\bR\breplaced\x12\x16\n" +
-	"\x06shared\x18\f \x01(\bR\x06shared\"i\n" +
+	"\x06shared\x18\f \x01(\bR\x06shared\x12.\n" +
+	"\x05cover\x18\x14 \x01(\v2\x18.fanout.catalog.v1.CoverR\x05cover\"\xe2\x01\n" +
+	"\x05Cover\x121\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x1d.fanout.catalog.v1.Cover.KindR\x04kind\x12\x19\n" +
+	"\btaken_by\x18\x02 \x01(\tR\atakenBy\x125\n" +
+	"\btaken_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\atakenAt\"T\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rKIND_TAKEOVER\x10\x01\x12\x12\n" +
+	"\x0eKIND_FOLLOW_UP\x10\x02\x12\x0f\n" +
+	"\vKIND_SHARED\x10\x03\"i\n" +
 	"\vReleaseFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
@@ -7658,26 +7979,60 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04back\x18\x03 \x01(\bR\x04back\x12,\n" +
 	"\x03got\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\x8d\x01\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xde\x05\n" +
 	"\vRolloutStep\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x14\n" +
 	"\x05phase\x18\x04 \x01(\tR\x05phase\x12\x12\n" +
-	"\x04wave\x18\x05 \x01(\tR\x04wave\"\xa5\x01\n" +
+	"\x04wave\x18\x05 \x01(\tR\x04wave\x127\n" +
+	"\x04kind\x18\n" +
+	" \x01(\x0e2#.fanout.catalog.v1.RolloutStep.KindR\x04kind\x12\x1d\n" +
+	"\n" +
+	"wave_phase\x18\v \x01(\tR\twavePhase\x12\x16\n" +
+	"\x06joined\x18\f \x01(\tR\x06joined\x12\x1f\n" +
+	"\vreturned_by\x18\r \x01(\tR\n" +
+	"returnedBy\x12\x1d\n" +
+	"\n" +
+	"lost_right\x18\x0e \x01(\tR\tlostRight\"\x9e\x03\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fKIND_STARTED\x10\x01\x12!\n" +
+	"\x1dKIND_STARTED_DESPITE_ROLLBACK\x10\x02\x12\x13\n" +
+	"\x0fKIND_SUPERSEDED\x10\x03\x12\x0f\n" +
+	"\vKIND_PAUSED\x10\x04\x12\x10\n" +
+	"\fKIND_RESUMED\x10\x05\x12\x12\n" +
+	"\x0eKIND_CONTINUED\x10\x06\x12\x11\n" +
+	"\rKIND_APPROVED\x10\a\x12\x11\n" +
+	"\rKIND_REJECTED\x10\b\x12\x10\n" +
+	"\fKIND_SKIPPED\x10\t\x12\x10\n" +
+	"\fKIND_RETRIED\x10\n" +
+	"\x12\x10\n" +
+	"\fKIND_CHECKED\x10\v\x12\r\n" +
+	"\tKIND_WAVE\x10\f\x12\x0f\n" +
+	"\vKIND_JOINED\x10\r\x12\r\n" +
+	"\tKIND_BACK\x10\x0e\x12\x10\n" +
+	"\fKIND_WARNING\x10\x0f\x12\x12\n" +
+	"\x0eKIND_SUCCEEDED\x10\x10\x12\x0f\n" +
+	"\vKIND_FAILED\x10\x11\x12\x10\n" +
+	"\fKIND_ABORTED\x10\x12\x12\x15\n" +
+	"\x11KIND_ROLLING_BACK\x10\x13\x12\x14\n" +
+	"\x10KIND_ROLLED_BACK\x10\x14\"\xa5\x01\n" +
 	"\fStartRollout\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1c\n" +
 	"\tsupersede\x18\x02 \x01(\bR\tsupersede\x12\x16\n" +
 	"\x06others\x18\n" +
 	" \x01(\tR\x06others\x12)\n" +
-	"\x10despite_rollback\x18\v \x01(\tR\x0fdespiteRollback\"t\n" +
+	"\x10despite_rollback\x18\v \x01(\tR\x0fdespiteRollback\"\x93\x01\n" +
 	"\fSteerRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04verb\x18\x02 \x01(\tR\x04verb\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04past\x18\n" +
-	" \x01(\tR\x04past\"\xb4\x02\n" +
+	" \x01(\tR\x04past\x12\x1d\n" +
+	"\n" +
+	"lost_right\x18\x14 \x01(\tR\tlostRight\"\xb4\x02\n" +
 	"\x0eObserveRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x128\n" +
 	"\x06groups\x18\x02 \x03(\v2 .fanout.catalog.v1.ObservedGroupR\x06groups\x126\n" +
@@ -7765,281 +8120,289 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_catalog_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
-	(*Descriptor)(nil),            // 0: fanout.catalog.v1.Descriptor
-	(*Record)(nil),                // 1: fanout.catalog.v1.Record
-	(*Position)(nil),              // 2: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 3: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 4: fanout.catalog.v1.Subscription
-	(*Scope)(nil),                 // 5: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 6: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 7: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 8: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 9: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 10: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 11: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 12: fanout.catalog.v1.Command
-	(*Change)(nil),                // 13: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 14: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 15: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 16: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 17: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 18: fanout.catalog.v1.Publish
-	(*Unpublish)(nil),             // 19: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 20: fanout.catalog.v1.Import
-	(*ResyncProgress)(nil),        // 21: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 22: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 23: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 24: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 25: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 26: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 27: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 28: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 29: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 30: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 31: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 32: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 33: fanout.catalog.v1.NoteDeletion
-	(*SettleDeletion)(nil),        // 34: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 35: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 36: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 37: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 38: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 39: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 40: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 41: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 42: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 43: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 44: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 45: fanout.catalog.v1.Check
-	(*Window)(nil),                // 46: fanout.catalog.v1.Window
-	(*Release)(nil),               // 47: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 48: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 49: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 50: fanout.catalog.v1.RolloutItem
-	(*ReleaseFile)(nil),           // 51: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 52: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 53: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 54: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 55: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 56: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 57: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 58: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 59: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 60: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 61: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 62: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 63: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 64: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 65: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 66: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 67: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 68: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 69: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 70: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 71: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 72: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 73: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 74: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 75: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 76: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 77: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 78: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 79: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 80: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 81: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 82: google.protobuf.Duration
-	(*Signature)(nil),             // 83: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 84: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 85: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 86: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 87: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 88: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 89: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 90: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 91: fanout.catalog.v1.JoinToken
+	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
+	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
+	(*Descriptor)(nil),            // 2: fanout.catalog.v1.Descriptor
+	(*Record)(nil),                // 3: fanout.catalog.v1.Record
+	(*Position)(nil),              // 4: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 5: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 6: fanout.catalog.v1.Subscription
+	(*Scope)(nil),                 // 7: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 8: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 9: fanout.catalog.v1.GroupSettings
+	(*PublishSettings)(nil),       // 10: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 11: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 12: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 13: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 14: fanout.catalog.v1.Command
+	(*Change)(nil),                // 15: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 16: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 17: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 18: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 19: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 20: fanout.catalog.v1.Publish
+	(*Unpublish)(nil),             // 21: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 22: fanout.catalog.v1.Import
+	(*ResyncProgress)(nil),        // 23: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 24: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 25: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 26: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 27: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 28: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 29: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 30: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 31: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 32: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 33: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 34: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 35: fanout.catalog.v1.NoteDeletion
+	(*SettleDeletion)(nil),        // 36: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 37: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 38: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 39: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 40: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 41: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 42: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 43: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 44: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 45: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 46: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 47: fanout.catalog.v1.Check
+	(*Window)(nil),                // 48: fanout.catalog.v1.Window
+	(*Release)(nil),               // 49: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 50: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 51: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 52: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 53: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 54: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 55: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 56: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 57: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 58: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 59: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 60: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 61: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 62: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 63: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 64: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 65: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 66: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 67: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 68: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 69: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 70: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 71: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 72: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 73: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 74: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 75: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 76: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 77: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 78: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 79: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 80: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 81: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 82: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 83: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 84: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
+	(*Signature)(nil),             // 86: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 87: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 88: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 89: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 90: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 91: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 92: fanout.catalog.v1.SetAuthority
+	(*Access)(nil),                // 93: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 94: fanout.catalog.v1.JoinToken
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
-	0,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
-	0,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	81,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	81,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	47,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	82,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	83,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
-	2,   // 7: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	4,   // 8: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	78,  // 9: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	4,   // 10: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	8,   // 11: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	9,   // 12: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	79,  // 13: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	5,   // 14: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	11,  // 15: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	81,  // 16: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	13,  // 17: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	17,  // 18: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	18,  // 19: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	19,  // 20: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	20,  // 21: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	23,  // 22: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	24,  // 23: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	25,  // 24: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	26,  // 25: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	27,  // 26: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	28,  // 27: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	30,  // 28: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	31,  // 29: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	35,  // 30: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	36,  // 31: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	33,  // 32: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	34,  // 33: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	62,  // 34: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	63,  // 35: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	64,  // 36: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	72,  // 37: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	76,  // 38: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	77,  // 39: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	16,  // 40: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	84,  // 41: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	14,  // 42: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	85,  // 43: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	86,  // 44: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	87,  // 45: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	88,  // 46: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	89,  // 47: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	69,  // 48: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	71,  // 49: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	74,  // 50: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	15,  // 51: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	1,   // 52: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	0,   // 53: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	0,   // 54: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	81,  // 55: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	1,   // 56: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	2,   // 57: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	3,   // 58: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	5,   // 59: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	2,   // 60: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	5,   // 61: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	2,   // 62: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	5,   // 63: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 64: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	7,   // 65: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	10,  // 66: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	0,   // 67: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	81,  // 68: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	81,  // 69: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	81,  // 70: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	29,  // 71: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	81,  // 72: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	1,   // 73: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	10,  // 74: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	3,   // 75: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	49,  // 76: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	48,  // 77: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	73,  // 78: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	52,  // 79: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	38,  // 80: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	1,   // 81: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	6,   // 82: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	10,  // 83: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	40,  // 84: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	39,  // 85: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	29,  // 86: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	32,  // 87: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	49,  // 88: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	68,  // 89: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	2,   // 90: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	3,   // 91: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	81,  // 92: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	7,   // 93: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	5,   // 94: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	48,  // 95: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	73,  // 96: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	73,  // 97: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	21,  // 98: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	22,  // 99: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	90,  // 100: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	91,  // 101: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	70,  // 102: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	52,  // 103: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	68,  // 104: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	54,  // 105: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	42,  // 106: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	82,  // 107: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	43,  // 108: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	43,  // 109: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	46,  // 110: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	82,  // 111: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	80,  // 112: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	44,  // 113: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	45,  // 114: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	82,  // 115: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	82,  // 116: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	0,   // 117: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	0,   // 118: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	82,  // 119: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	50,  // 120: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	41,  // 121: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	55,  // 122: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	59,  // 123: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	81,  // 124: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	81,  // 125: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	61,  // 126: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	51,  // 127: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	53,  // 128: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	50,  // 129: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	0,   // 130: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	0,   // 131: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	51,  // 132: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	81,  // 133: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	81,  // 134: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	56,  // 135: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	53,  // 136: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	81,  // 137: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	81,  // 138: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	82,  // 139: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	57,  // 140: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	56,  // 141: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	81,  // 142: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	82,  // 143: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	82,  // 144: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	81,  // 145: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	58,  // 146: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	81,  // 147: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	81,  // 148: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	81,  // 149: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	82,  // 150: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	60,  // 151: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	81,  // 152: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	81,  // 153: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	81,  // 154: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	49,  // 155: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	66,  // 156: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	67,  // 157: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	82,  // 158: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	65,  // 159: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	82,  // 160: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	58,  // 161: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	81,  // 162: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	68,  // 163: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	81,  // 164: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	48,  // 165: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	48,  // 166: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	81,  // 167: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	81,  // 168: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	74,  // 169: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	81,  // 170: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	75,  // 171: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	73,  // 172: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	73,  // 173: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	174, // [174:174] is the sub-list for method output_type
-	174, // [174:174] is the sub-list for method input_type
-	174, // [174:174] is the sub-list for extension type_name
-	174, // [174:174] is the sub-list for extension extendee
-	0,   // [0:174] is the sub-list for field type_name
+	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
+	84,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	84,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	49,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	85,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	86,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	4,   // 7: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	6,   // 8: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	81,  // 9: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	6,   // 10: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	10,  // 11: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	11,  // 12: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	82,  // 13: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	7,   // 14: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 15: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	84,  // 16: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	15,  // 17: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	19,  // 18: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	20,  // 19: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	21,  // 20: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	22,  // 21: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	25,  // 22: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	26,  // 23: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	27,  // 24: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	28,  // 25: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	29,  // 26: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	30,  // 27: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	32,  // 28: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	33,  // 29: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	37,  // 30: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	38,  // 31: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	35,  // 32: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	36,  // 33: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	65,  // 34: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	66,  // 35: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	67,  // 36: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	75,  // 37: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	79,  // 38: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	80,  // 39: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	18,  // 40: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	87,  // 41: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	16,  // 42: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	88,  // 43: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	89,  // 44: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	90,  // 45: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	91,  // 46: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	92,  // 47: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	72,  // 48: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	74,  // 49: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	77,  // 50: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	17,  // 51: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 52: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 53: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 54: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	84,  // 55: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	3,   // 56: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	4,   // 57: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	5,   // 58: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	7,   // 59: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	4,   // 60: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	7,   // 61: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	4,   // 62: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	7,   // 63: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	8,   // 64: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	9,   // 65: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 66: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 67: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	84,  // 68: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	84,  // 69: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	84,  // 70: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	31,  // 71: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	84,  // 72: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 73: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	12,  // 74: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	5,   // 75: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	51,  // 76: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	50,  // 77: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	76,  // 78: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	55,  // 79: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	40,  // 80: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 81: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	8,   // 82: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	12,  // 83: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	42,  // 84: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	41,  // 85: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	31,  // 86: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	34,  // 87: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	51,  // 88: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	71,  // 89: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	4,   // 90: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	5,   // 91: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	84,  // 92: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	9,   // 93: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	7,   // 94: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	50,  // 95: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	76,  // 96: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	76,  // 97: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	23,  // 98: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	24,  // 99: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	93,  // 100: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	94,  // 101: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	73,  // 102: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	55,  // 103: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	71,  // 104: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	57,  // 105: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	44,  // 106: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	85,  // 107: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	45,  // 108: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	45,  // 109: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	48,  // 110: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	85,  // 111: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	83,  // 112: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	46,  // 113: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	47,  // 114: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	85,  // 115: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	85,  // 116: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 117: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 118: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	85,  // 119: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	52,  // 120: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	43,  // 121: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	58,  // 122: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	62,  // 123: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	84,  // 124: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	84,  // 125: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	64,  // 126: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	54,  // 127: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	56,  // 128: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	52,  // 129: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 130: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 131: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	53,  // 132: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 133: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	84,  // 134: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	54,  // 135: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	84,  // 136: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	84,  // 137: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	59,  // 138: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	56,  // 139: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	84,  // 140: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	84,  // 141: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	85,  // 142: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	60,  // 143: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	59,  // 144: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	84,  // 145: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	85,  // 146: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	85,  // 147: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	84,  // 148: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	61,  // 149: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	84,  // 150: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	84,  // 151: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	84,  // 152: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	85,  // 153: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	63,  // 154: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	84,  // 155: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	84,  // 156: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	84,  // 157: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 158: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	51,  // 159: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	69,  // 160: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	70,  // 161: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	85,  // 162: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	68,  // 163: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	85,  // 164: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	61,  // 165: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	84,  // 166: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	71,  // 167: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	84,  // 168: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	50,  // 169: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	50,  // 170: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	84,  // 171: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	84,  // 172: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	77,  // 173: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	84,  // 174: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	78,  // 175: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	76,  // 176: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	76,  // 177: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	178, // [178:178] is the sub-list for method output_type
+	178, // [178:178] is the sub-list for method input_type
+	178, // [178:178] is the sub-list for extension type_name
+	178, // [178:178] is the sub-list for extension extendee
+	0,   // [0:178] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -8106,13 +8469,14 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   81,
+			NumEnums:      2,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_fanout_catalog_v1_catalog_proto_goTypes,
 		DependencyIndexes: file_fanout_catalog_v1_catalog_proto_depIdxs,
+		EnumInfos:         file_fanout_catalog_v1_catalog_proto_enumTypes,
 		MessageInfos:      file_fanout_catalog_v1_catalog_proto_msgTypes,
 	}.Build()
 	File_fanout_catalog_v1_catalog_proto = out.File

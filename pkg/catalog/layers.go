@@ -1,0 +1,247 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A record is a base and a stack of layers, and a group shows the top layer that names it. This file has what a
+// rollout does to its own layers: it adds them, names groups in them, and removes them. See DESIGN.md.
+
+// layer is an image and the groups that show it. Record.Releases is the stack, lowest layer first.
+type layer = catalogv1.Release
+
+// layerIndex returns the position of a rollout's layer in a record, or -1.
+func layerIndex(rec *catalogv1.Record, rollout string) int {
+	return slices.IndexFunc(rec.GetReleases(), func(l *layer) bool { return l.Rollout == rollout })
+}
+
+// layerOf returns a rollout's layer for an item, or nil if it no longer has one.
+func (e *edit) layerOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *layer {
+	rec := e.record(itemRef(it))
+	if i := layerIndex(rec, r.Id); i >= 0 {
+		return rec.Releases[i]
+	}
+	return nil
+}
+
+// below returns the record of an item without a rollout's layer and all layers above it.
+func (e *edit) below(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
+	rec := e.record(itemRef(it))
+	i := layerIndex(rec, r.Id)
+	if i < 0 {
+		return rec
+	}
+	out := copyRecord(rec)
+	out.Releases = rec.Releases[:i]
+	return out
+}
+
+// above returns the ID of the rollout with the next layer above that of an item, or "" if there is none. If the
+// item no longer has a layer, it returns the rollout that covered the item last.
+func (e *edit) above(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
+	rec := e.record(itemRef(it))
+	i := layerIndex(rec, r.Id)
+	if i < 0 {
+		return it.SupersededBy
+	}
+	for _, l := range rec.Releases[i+1:] {
+		if l.Rollout != "" {
+			return l.Rollout
+		}
+	}
+	return ""
+}
+
+// shownDigest returns the digest that a group should have, or "" if it should not have the tag.
+func shownDigest(rec *catalogv1.Record, group string) string {
+	if l := releaseOf(rec, group); l != nil {
+		return l.Target.GetDigest()
+	}
+	return TagDigest(rec)
+}
+
+// addLayer puts a layer for item i of a new rollout on top of the stack. The layer names no group yet, so sites
+// fetch its content but move no tag.
+func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
+	it := r.Items[i]
+	ref := itemRef(it)
+	rec := e.record(ref)
+	if rec == nil {
+		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}
+		e.records[ref] = rec
+	}
+	for _, g := range r.Groups {
+		g.Before[i] = shownDigest(rec, g.Group)
+	}
+	referrers := it.Referrers
+	for _, c := range Content(rec) {
+		if sameTarget(c.Descriptor, it.Target) {
+			referrers = unite(c.Referrers, referrers)
+		}
+	}
+	rec.Releases = append(rec.Releases, &layer{
+		Target: it.Target, Referrers: referrers, Rollout: r.Id, Traceparent: r.Traceparent})
+	return checkSize(rec, r)
+}
+
+// checkSize refuses a record that would become too large if the rollout reached all groups of its plan. One layer
+// is reserved for a push. A few more are reserved for rollouts to all groups, because these free the others.
+func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
+	kept, paths := countRollouts(rec.Releases), 0
+	for _, l := range rec.Releases {
+		for _, g := range l.Groups {
+			paths += len(g)
+		}
+	}
+	for _, g := range r.Groups {
+		paths += len(g.Group)
+	}
+	most := maxReleases - 4
+	if r.Plan.AllGroups {
+		most = maxReleases - 1
+	}
+	if kept > most || paths > maxReleasePaths-maxText {
+		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
+			"of them to all groups first", RefOf(rec), kept-1)
+	}
+	return tooManyReferrers(RefOf(rec), rec)
+}
+
+// countRollouts counts the layers that are not pushes.
+func countRollouts(layers []*layer) (n int) {
+	for _, l := range layers {
+		if l.Rollout != "" {
+			n++
+		}
+	}
+	return n
+}
+
+func tooManyReferrers(ref Ref, rec *catalogv1.Record) *Refusal {
+	if n := countReferrers(rec); n > maxReferrers {
+		return refuse(ErrInvalid, "%s: %d referrers, at most %d can be kept: delete some at headquarters and "+
+			"publish under a new tag", ref, n, maxReferrers)
+	}
+	return nil
+}
+
+// reached returns the groups that have a rollout's release. A replaced layer may name only some of them.
+func (current) reached(e *edit, r *catalogv1.Rollout) map[string]bool { return e.namedBy(r, r.Items) }
+
+// namedBy returns the groups that a rollout's layers for some items name.
+func (e *edit) namedBy(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) map[string]bool {
+	out := map[string]bool{}
+	for _, it := range items {
+		for _, g := range e.layerOf(r, it).GetGroups() {
+			out[g] = true
+		}
+	}
+	return out
+}
+
+// nameGroups writes the sorted groups that have a rollout's release into all of its layers. Covered layers name
+// them, too. So a group still has all refs of the rollout if the layer above is removed, or never reaches it.
+func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
+	for _, it := range r.Items {
+		l := e.layerOf(r, it)
+		if l == nil {
+			continue
+		}
+		if named := e.toName(r, it, reached); !slices.Equal(l.Groups, named) {
+			l.Groups = named
+			if e.m.covered(it) {
+				e.updateBefore(e.record(itemRef(it)))
+			}
+		}
+	}
+}
+
+// toName returns which of the reached groups an item's layer names. That is all of them, unless a later layer has
+// become the base. The layer then names only the groups which that one left out, because it would hide the newer
+// image from the others. A left-out group is named by this layer or by one below it.
+func (e *edit) toName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
+	if !e.m.replaced(it) {
+		return reached
+	}
+	rec := e.record(itemRef(it))
+	older := rec.Releases[:layerIndex(rec, r.Id)+1]
+	return slices.DeleteFunc(slices.Clone(reached), func(g string) bool { return !anyNames(older, g) })
+}
+
+// anyNames reports whether one of the layers names a group.
+func anyNames(layers []*layer, group string) bool {
+	return slices.ContainsFunc(layers, func(l *layer) bool { return releasesTo(l, group) })
+}
+
+// removeLayers removes the layers of a rollout that was rolled back. If a settled rollout has kept a shared
+// image, its layer can now be folded.
+func (e *edit) removeLayers(r *catalogv1.Rollout) {
+	r.Settled = true
+	for _, it := range r.Items {
+		rec := e.record(itemRef(it))
+		if rec == nil {
+			continue
+		}
+		rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == r.Id })
+		e.updateBefore(rec)
+		if keeper := e.readRollout(it.SupersededBy); it.Shared && keeper.GetSettled() {
+			e.fold(rec, keeper)
+		}
+	}
+}
+
+// updateBefore restores an invariant after a record's stack has changed: for each unsettled layer,
+// RolloutGroup.Before is what the group would show without that layer and those above it.
+func (e *edit) updateBefore(rec *catalogv1.Record) {
+	for _, l := range rec.Releases {
+		if !e.rules.unsettled(e, l) {
+			continue
+		}
+		r := e.rollout(l.Rollout)
+		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
+		below := e.below(r, r.Items[i])
+		for _, g := range r.Groups {
+			g.Before[i] = shownDigest(below, g.Group)
+		}
+	}
+}
+
+// unsettled reports whether a layer's rollout can still change or remove it.
+func (current) unsettled(e *edit, l *layer) bool {
+	r := e.readRollout(l.Rollout)
+	return r != nil && !r.Settled
+}
+
+func sameTarget(a, b *catalogv1.Descriptor) bool { return a.GetDigest() == b.GetDigest() }
+
+// without returns the elements of a sorted list that are not in another.
+func without(list, out []string) []string {
+	if !overlaps(list, out) {
+		return list
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool {
+		_, found := slices.BinarySearch(out, s)
+		return found
+	})
+}
+
+// merge returns the union of two sorted lists, sorted.
+func merge(a, b []string) []string { return sortedOnce(slices.Concat(a, b)) }
+
+// overlaps reports whether two sorted lists have a common element.
+func overlaps(a, b []string) bool {
+	for i, j := 0, 0; i < len(a) && j < len(b); {
+		switch c := strings.Compare(a[i], b[j]); {
+		case c == 0:
+			return true
+		case c < 0:
+			i++
+		default:
+			j++
+		}
+	}
+	return false
+}

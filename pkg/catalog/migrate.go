@@ -1,0 +1,146 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Before typedLevel, some facts about a rollout were stored only in the text of its steps. This file has all code
+// that reads such text. The machine migrates its rollouts when the group reaches that level, and when it restores
+// an older catalog. Archived rollouts are never rewritten, and an older headquarters still sends rollouts without
+// typed fields. So TypedStep, TakenOver and UndoneOf derive the same facts when they are missing.
+
+// typedLevel is the feature level from which rollouts store these facts in typed fields.
+const typedLevel = 4
+
+// raiseLevel raises the group's feature level, and migrates the rollouts if it reaches typedLevel.
+func (m *Machine) raiseLevel(level uint32) {
+	if level <= m.groupLevel {
+		return
+	}
+	m.groupLevel = level
+	for _, r := range m.rollouts.Items() {
+		m.rollouts.Set(m.migrated(r))
+	}
+}
+
+// migrated returns a copy of a rollout in the form that the group's level requires.
+func (s *state) migrated(r *catalogv1.Rollout) *catalogv1.Rollout {
+	r = proto.CloneOf(r)
+	if s.groupLevel < typedLevel {
+		return r
+	}
+	for i, step := range r.Steps {
+		r.Steps[i] = TypedStep(step)
+	}
+	for _, it := range r.Items {
+		it.Cover = coverOf(r, it)
+	}
+	r.Undone = proto.CloneOf(UndoneOf(r))
+	return r
+}
+
+// kindOfWord maps the first word of a step's text to its kind. All other steps are warnings.
+var kindOfWord = map[string]catalogv1.RolloutStep_Kind{
+	"started":     catalogv1.RolloutStep_KIND_STARTED,
+	"superseded":  catalogv1.RolloutStep_KIND_SUPERSEDED,
+	"pause":       catalogv1.RolloutStep_KIND_PAUSED,
+	"paused":      catalogv1.RolloutStep_KIND_PAUSED,
+	"resume":      catalogv1.RolloutStep_KIND_RESUMED,
+	"continue":    catalogv1.RolloutStep_KIND_CONTINUED,
+	"approve":     catalogv1.RolloutStep_KIND_APPROVED,
+	"reject":      catalogv1.RolloutStep_KIND_REJECTED,
+	"skip":        catalogv1.RolloutStep_KIND_SKIPPED,
+	"retry":       catalogv1.RolloutStep_KIND_RETRIED,
+	"check":       catalogv1.RolloutStep_KIND_CHECKED,
+	"wave":        catalogv1.RolloutStep_KIND_WAVE,
+	"joined":      catalogv1.RolloutStep_KIND_JOINED,
+	"back":        catalogv1.RolloutStep_KIND_BACK,
+	"succeeded":   catalogv1.RolloutStep_KIND_SUCCEEDED,
+	"failed":      catalogv1.RolloutStep_KIND_FAILED,
+	"abort":       catalogv1.RolloutStep_KIND_ABORTED,
+	"aborted":     catalogv1.RolloutStep_KIND_ABORTED,
+	"rollback":    catalogv1.RolloutStep_KIND_ROLLING_BACK,
+	"rolling":     catalogv1.RolloutStep_KIND_ROLLING_BACK,
+	"rolled":      catalogv1.RolloutStep_KIND_ROLLED_BACK,
+	"rolled-back": catalogv1.RolloutStep_KIND_ROLLED_BACK,
+}
+
+// TypedStep returns a step with its kind and the fields of that kind, even if it was written before feature
+// level 4. The result is shared and must not be modified.
+func TypedStep(s *catalogv1.RolloutStep) *catalogv1.RolloutStep {
+	if s == nil || s.Kind != catalogv1.RolloutStep_KIND_UNSPECIFIED {
+		return s
+	}
+	s = &catalogv1.RolloutStep{At: s.At, Actor: s.Actor, Text: s.Text, Phase: s.Phase, Wave: s.Wave}
+	first, rest, _ := strings.Cut(s.Text, " ")
+	switch s.Kind = kindOfWord[strings.TrimSuffix(first, ":")]; s.Kind {
+	case catalogv1.RolloutStep_KIND_UNSPECIFIED:
+		s.Kind = catalogv1.RolloutStep_KIND_WARNING
+	case catalogv1.RolloutStep_KIND_STARTED: // "started although images were rolled back: REASON"
+		if rest != "" {
+			s.Kind = catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK
+		}
+	case catalogv1.RolloutStep_KIND_WAVE: // "wave NAME: PHASE"
+		s.WavePhase = rest[strings.LastIndexByte(rest, ' ')+1:]
+	case catalogv1.RolloutStep_KIND_JOINED: // "joined: GROUP: wave NAME"
+		s.Joined, _, _ = strings.Cut(rest, ": ")
+	case catalogv1.RolloutStep_KIND_BACK: // "back: REFS: rollout ID, which had taken it over, was rolled back"
+		_, rest, _ = strings.Cut(rest, ": rollout ")
+		if id, _, ok := strings.Cut(rest, ","); ok {
+			s.ReturnedBy = id
+		}
+	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
+		if person, _, ok := strings.Cut(rest, ", who "); ok && first == "pause:" && s.Actor == fanout {
+			s.LostRight = person
+		}
+	}
+	return s
+}
+
+// coverOf returns why an item is covered, or nil if it is not.
+func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
+	if it.GetCover() != nil && it.GetSupersededBy() != "" {
+		return it.Cover
+	}
+	return coverFromSteps(r, it)
+}
+
+// coverFromSteps looks for the step "superseded by ID" or "superseded by ID for REFS". A list of refs that was
+// cut counts for every ref.
+func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
+	switch {
+	case it.GetSupersededBy() == "":
+		return nil
+	case it.Shared:
+		return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED}
+	}
+	for _, s := range slices.Backward(r.GetSteps()) {
+		rest, ok := strings.CutPrefix(s.GetText(), "superseded by ")
+		id, refs, some := strings.Cut(rest, " for ")
+		if ok && (!some || strings.HasSuffix(refs, "…") || slices.Contains(strings.Split(refs, ", "), itemRef(it).String())) {
+			return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: id, TakenAt: s.GetAt()}
+		}
+	}
+	return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_FOLLOW_UP}
+}
+
+// undoneFromSteps returns who rolled back a rollout before feature level 3.
+func undoneFromSteps(r *catalogv1.Rollout) *catalogv1.Undone {
+	for _, s := range slices.Backward(r.Steps) {
+		verb, reason, _ := strings.Cut(s.GetText(), ": ")
+		if verb == SteerRollback || verb == "rolling back" {
+			return &catalogv1.Undone{By: s.Actor, At: s.At, Reason: reason}
+		}
+	}
+	// That step was dropped, because there were too many.
+	u := &catalogv1.Undone{By: fanout, At: r.Ended, Reason: r.Reason}
+	if rest, ok := strings.CutPrefix(r.Reason, "rolled back by "); ok {
+		u.By, u.Reason, _ = strings.Cut(rest, ": ")
+	}
+	return u
+}

@@ -1,0 +1,166 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// This file explains to people what a rollback would do, or why it is refused. It changes nothing.
+
+// HalfWay returns the ended rollouts whose images some groups show again after a rollback of r, while other groups
+// never had them. Such a rollout did not succeed, or it brought the images of r to some groups first.
+func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
+	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
+		if x.Id == r.GetId() || !Ended(x) || x.Settled || UndoneOf(x) != nil || !wasCoveredBy(x, r.GetId()) {
+			return true
+		}
+		same := slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return hasImage(r.Items, it) })
+		missed := func(g *catalogv1.RolloutGroup) bool { return !keepsRelease(groupOf(x, g.Group)) }
+		if (same || x.Phase != RolloutSucceeded) && slices.ContainsFunc(x.Groups, keepsRelease) &&
+			slices.ContainsFunc(r.Groups, missed) {
+			ids = append(ids, x.Id)
+		}
+		return true
+	})
+	return ids
+}
+
+// wasCoveredBy reports whether a rollout covers refs of x, or did so until it was rolled back.
+func wasCoveredBy(x *catalogv1.Rollout, id string) bool {
+	return id != "" && (x.SupersededBy == id ||
+		slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }) ||
+		slices.ContainsFunc(x.Steps, func(s *catalogv1.RolloutStep) bool { return TypedStep(s).ReturnedBy == id }))
+}
+
+// WhyFinal describes why a settled rollout, which may be archived, can't be rolled back, and what to do instead.
+func (s *Snapshot) WhyFinal(r *catalogv1.Rollout) string { return s.whyFinal(r) }
+
+func (s *state) whyFinal(r *catalogv1.Rollout) string {
+	if len(r.Items) == 0 {
+		return s.changedNothing(r)
+	}
+	before, added, faulty := s.shownBefore(r)
+	instead := ""
+	if len(before) > 0 {
+		instead += "; promote what was shown before instead" + listed(before)
+	}
+	if len(added) > 0 {
+		instead += "; remove what was new with 'fanoutctl unpublish'" + listed(added)
+	}
+	if instead == "" && faulty {
+		instead = "; promote a fixed image instead"
+	}
+	by := r.SupersededBy
+	if by == "" && !r.Settled {
+		by = r.Items[0].SupersededBy
+	}
+	over := s.rollout(by)
+	switch {
+	case over != nil && over.Phase != RolloutRolledBack && !over.Settled && len(before) == 0:
+		return "rollout " + by + " took its place: roll that one back"
+	case over != nil && over.Phase != RolloutRolledBack && !over.Settled:
+		return "rollout " + by + " took its place: roll that one back, or promote what was shown " +
+			"before" + listed(before)
+	case !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }):
+		return "it released nothing"
+	case !s.clock.Before(r.Ended.AsTime().Add(SettleAfter)):
+		return fmt.Sprintf("it ended more than %v ago%s", SettleAfter, instead)
+	}
+	return "more releases or a push have followed, or it is one of more than " + fmt.Sprint(maxEnded) +
+		" that ended" + instead
+}
+
+// shownBefore returns what most groups had before a rollout, as arguments for a promotion, and the refs that were
+// new and can be removed. It ignores the rollout's own image, which headquarters may have shown since its push. It
+// also ignores images that were rolled back, and sets faulty if a ref had only such images.
+func (s *state) shownBefore(r *catalogv1.Rollout) (before, added []string, faulty bool) {
+	for i, it := range r.Items {
+		count := map[string]int{}
+		for _, g := range r.Groups {
+			if d := g.Before[i]; d != "" && d != it.Target.GetDigest() {
+				count[d]++
+			}
+		}
+		known := len(count) > 0
+		maps.DeleteFunc(count, func(d string, _ int) bool { return s.rolledBack(d) != nil })
+		usual := ""
+		for d, n := range count {
+			if usual == "" || cmp.Or(cmp.Compare(n, count[usual]), strings.Compare(usual, d)) > 0 {
+				usual = d
+			}
+		}
+		switch {
+		case usual != "":
+			before = append(before, itemRef(it).String()+"@"+usual)
+		case known:
+			faulty = true
+		case s.onlyFrom(r, i):
+			added = append(added, itemRef(it).String())
+		}
+	}
+	return before, added, faulty
+}
+
+// broughtBefore returns the last other rollout that brought one of r's images; nil if there is none.
+func (s *state) broughtBefore(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
+	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
+		if x.Id != r.Id && Ended(x) && UndoneOf(x) == nil && (last == nil || x.Started.AsTime().After(last.Started.AsTime())) &&
+			slices.ContainsFunc(slices.Concat(r.Items, r.Unchanged), func(u *catalogv1.RolloutItem) bool {
+				it := itemOf(x, itemRef(u))
+				return it != nil && !s.covered(it) && sameTarget(it.Target, u.Target) && changes(x, u.Target.GetDigest())
+			}) {
+			last = x
+		}
+		return true
+	})
+	return last
+}
+
+// changedNothing describes why a rollout that changed nothing can't be rolled back, and how to go back.
+func (s *state) changedNothing(r *catalogv1.Rollout) string {
+	last := s.broughtBefore(r)
+	if last != nil && !last.Settled {
+		return fmt.Sprintf("it changed nothing: all groups had its images before; roll back %s instead", last.Id)
+	}
+	if last != nil {
+		if before, _, _ := s.shownBefore(last); len(before) > 0 {
+			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listed(before))
+		}
+	}
+	return unchangedReason
+}
+
+// onlyFrom reports whether groups still show a ref that r's item i created, and no other rollout has that image.
+// Otherwise another product may need the ref.
+func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
+	ref, digest := itemRef(r.Items[i]), r.Items[i].Target.GetDigest()
+	rec, _ := s.get(ref)
+	if !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
+		return g.Before[i] == "" && shownDigest(rec, g.Group) == digest
+	}) {
+		return false
+	}
+	only := true
+	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
+		items := slices.Concat(x.Items, x.Unchanged)
+		only = x.Id == r.Id || x.Phase == RolloutRolledBack || !slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
+			return itemRef(it) == ref && it.Target.GetDigest() == digest
+		})
+		return only
+	})
+	return only
+}
+
+// listed returns the end of a sentence that names the first of some refs.
+func listed(refs []string) string {
+	const most = 3
+	if len(refs) > most {
+		return ": " + strings.Join(refs[:most], " ") + " …"
+	}
+	return ": " + strings.Join(refs, " ")
+}

@@ -1,0 +1,72 @@
+package catalog
+
+import (
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// rules are the parts of a rollout's behaviour that have changed between feature levels. Today's rules are the
+// methods of current, and each is explained beside the code that calls it. An older level embeds the next one
+// and overrides what it did differently: see rules_level3.go and rules_level0.go.
+//
+// To change a rule that has been released, add it here, and move its old form into a new type for the old level.
+type rules interface {
+	// These changed at level 4.
+	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep)
+	setCover(*catalogv1.RolloutItem, *catalogv1.Cover)
+	isFollowUp(*catalogv1.Rollout, *catalogv1.RolloutItem) bool
+	forAllGroups(*state, *catalogv1.Rollout) bool
+
+	// These changed at level 3: commands,
+	start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal
+	steer(a *walk, s *catalogv1.SteerRollout, actor string) *Refusal
+	whyHeld(Ref, *catalogv1.Rollout) string
+	// the way through the waves,
+	conditions(*catalogv1.Check) *catalogv1.Check
+	ignores(w *catalogv1.RolloutWave, past string) bool
+	showWindow(a *walk, w *catalogv1.RolloutWave, open bool) bool
+	takeIn(*edit, *catalogv1.Rollout, []*catalogv1.JoinedGroup)
+	releaseLate(*walk)
+	// rollbacks,
+	refuseRollback(*walk) *Refusal
+	setUndone(*catalogv1.Rollout, *catalogv1.Undone)
+	rollBackGroups(*walk) bool
+	lateReturn(*walk, *catalogv1.RolloutGroup) bool
+	gotAt(*catalogv1.RolloutReceipt) *timestamppb.Timestamp
+	users(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout
+	// and layers.
+	coveredBy(*catalogv1.RolloutItem) string
+	reached(*edit, *catalogv1.Rollout) map[string]bool
+	unsettled(*edit, *layer) bool
+	canLeaveOut(*catalogv1.Record, *layer) bool
+	isNewest(rec *catalogv1.Record, i int) bool
+	dropEnded(e *edit, r *catalogv1.Rollout, ended int)
+}
+
+// current has the rules of FeatureLevel.
+type current struct{}
+
+// rulesOf is the only place that chooses the rules of rollouts by a feature level.
+func rulesOf(level uint32) rules {
+	switch {
+	case level >= typedLevel:
+		return current{}
+	case level == 3:
+		return level3{}
+	}
+	return level0{}
+}
+
+// groupRules returns the rules by which the state is read.
+func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
+
+// commandRules returns the rules by which the current command changes the state. A leader may have written the
+// command just before the group's level rose. If the rollouts have been migrated since, the command must fill
+// the typed fields, too.
+func (m *Machine) commandRules() rules {
+	if m.groupLevel >= typedLevel {
+		return rulesOf(max(m.level, typedLevel))
+	}
+	return rulesOf(min(m.level, typedLevel-1))
+}
