@@ -9,9 +9,9 @@ import (
 // RolledBackRefuse is the value of Policy.rolled_back with which an image that was rolled back can't be promoted.
 const RolledBackRefuse = "refuse"
 
-// RolledBack returns the rollout after which an image should not ship again: it was rolled back, or a gate refused the
-// image. It is nil if there is none, or if a later rollout with the image to all groups of that one, or to all that there are,
-// succeeded. Of a rollout that is no longer kept, it has the ID and what happened.
+// RolledBack returns the rollout because of which an image should not ship again: it was rolled back, or a gate
+// refused the image. It returns nil if there is none, or if the image has since succeeded in the same groups. If
+// the rollout is no longer kept, the result has only its ID and what happened.
 func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
 	return s.lastFault(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
 }
@@ -42,9 +42,8 @@ func (s *state) lastFault(digest string, fault func(*catalogv1.Rollout) bool) *c
 	return s.undoneImage(digest, fault, succeeded)
 }
 
-// outdone reports whether one of some later rollouts gave the refs that had an image in a rollout that image again, in all its
-// groups or in all that there were. A success in a few groups, such as those of a lab, says nothing about the others, and a success
-// in another repository or under another tag nothing about the ref.
+// outdone reports whether a later rollout brought an image of r to the same refs again, in all groups of r or in
+// all groups that existed. A success in fewer groups, such as a lab, or under another ref does not count.
 func outdone(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
 	return slices.ContainsFunc(later, func(x *catalogv1.Rollout) bool {
 		return (x.GetPlan().GetAllGroups() || includes(x.GetPlan(), r.GetPlan())) &&
@@ -82,18 +81,18 @@ func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	return nil
 }
 
-// changes reports whether a rollout gives an image to a group that did not have it, and no other one has taken over the ref.
+// changes reports whether an uncovered item of a rollout gives an image to a group that did not have it.
 func changes(r *catalogv1.Rollout, digest string) bool {
 	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// brought reports whether a rollout gave an image to a group that did not have it, and no other product has it, too. A hotfix may
-// have replaced it.
+// brought reports whether a rollout gave an image to a group that did not have it. An image that a hotfix has
+// replaced counts, but one that another product also has does not.
 func (s *state) brought(r *catalogv1.Rollout, digest string) bool {
 	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.coveredBySame(it) })
 }
 
-// gives reports whether a rollout gives an image to a group that did not have it, with an item of a kind.
+// gives reports whether an item that kind selects gives an image to a group that did not have it.
 func gives(r *catalogv1.Rollout, digest string, kind func(*catalogv1.RolloutItem) bool) bool {
 	for i, it := range r.Items {
 		if it.GetTarget().GetDigest() == digest && kind(it) && slices.ContainsFunc(r.Groups,
@@ -175,8 +174,8 @@ func (m *Machine) refuseRolledBack(s *catalogv1.StartRollout) *Refusal {
 	return nil
 }
 
-// Fixes reports whether a promotion has a new version of an image that a rollout was rolled back with. Then the other images of
-// that rollout may ship again. What groups had before it is not new.
+// Fixes reports whether a promotion has a new version of an image that was rolled back. The other images of that
+// rollout may then ship again. An image that groups had before the rollout is not new.
 func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 	for i, was := range back.Items {
 		before := func(digest string) bool {

@@ -9,8 +9,8 @@ import (
 // maxUndone bounds the images that are remembered as rolled back or refused after their rollouts were archived.
 const maxUndone = 1000
 
-// keepUndone remembers the images that a rollout was rolled back with, or that its gate refused, and forgets those that it
-// promoted successfully in as many groups. It is called when the rollout is no longer stored whole, oldest first.
+// keepUndone remembers the images of a rollout that was rolled back or refused by a gate. After a success, it forgets
+// the images that were outdone. It is called for each rollout that is archived or dropped, oldest first.
 func (m *Machine) keepUndone(r *catalogv1.Rollout) {
 	u, wave := UndoneOf(r), ""
 	if w := RefusedBy(r); u == nil && w != nil {
@@ -47,8 +47,8 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// undoneImage returns what is remembered of the last rollout with an image that has a fault; nil if there is none, or if one of
-// some later rollouts succeeded in as many groups.
+// undoneImage is lastFault for the rollouts that are no longer stored whole. succeeded has later rollouts that
+// succeeded with the image.
 func (s *state) undoneImage(
 	digest string, fault func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {
