@@ -9,8 +9,8 @@ import (
 )
 
 // TestRegistryThatForgotABlob: a registry has lost a layer, which the next image contains, too. The agent
-// doesn't know that until the registry rejects the manifest with MANIFEST_BLOB_UNKNOWN. Then it sends exactly
-// the blobs that the error names. If the error names none, it sends all that it has not seen there itself.
+// doesn't know that until the registry rejects the manifest with MANIFEST_BLOB_UNKNOWN. Then it asks for all
+// blobs of the image, and sends exactly those that are missing.
 func TestRegistryThatForgotABlob(t *testing.T) {
 	t.Parallel()
 	const layerSize = 256 << 10
@@ -58,8 +58,7 @@ func TestRegistryThatForgotABlob(t *testing.T) {
 		t.Errorf("%d bytes crossed the link for a layer of %d", crossed, layerSize)
 	}
 
-	// The errors of some registries name no blob. Then the agent asks for all blobs again, and sends only
-	// those that are missing.
+	// The errors of some registries name no blob, which makes no difference.
 	remove := fake.AddFault(harbortest.Fault{Match: harbortest.On("PUT", "/v2/app/web/manifests/"), Times: 1, Status: http.StatusBadRequest, Code: "MANIFEST_BLOB_UNKNOWN", Message: "blob unknown to registry"})
 	defer remove()
 	count()
