@@ -99,6 +99,22 @@ var mutants = []mutant{
 		pkg:       "./pkg/tree", test: "TestSync_NeedsMajority",
 		says: "a root without a majority confirmed its leadership: <nil>",
 	},
+	{
+		guarantee: "a tag moves only with its signatures: leave them out",
+		file:      "pkg/reconcile/plan.go",
+		old:       "!p.named || p.done(digest) {",
+		broken:    "!p.named || p.done(digest) || p.referrers[digest] {",
+		pkg:       "./internal/sim", test: "TestSim",
+		says: "complete: ",
+	},
+	{
+		guarantee: "publish succeeds only with enough copies: don't wait for them",
+		file:      "pkg/agent/internal/admin/publish.go",
+		old:       "p.Done = p.GetCopies() >= p.GetCopiesWanted() &&",
+		broken:    "p.Done = p.GetRevision() > 0 &&",
+		pkg:       "./internal/sim", test: "TestSim",
+		says: "durable: publish has succeeded, but only 1",
+	},
 }
 
 func main() {
