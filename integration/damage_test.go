@@ -119,12 +119,12 @@ func (s *site) alive() {
 // TestFullDisk fills the disk of a province: first so that no blob fits, then so that the raft log doesn't
 // fit either.
 func TestFullDisk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	for _, embedded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("embedded=%v", embedded), func(t *testing.T) {
-			if !embedded && testing.Short() {
-				t.Skip("long: make test-long runs it")
-			}
 			t.Parallel()
 			disk := mountDisk(t, 48<<20)
 			gd := spec{name: "gd-a", group: "hq/gd", data: disk.data()}
@@ -188,12 +188,12 @@ func TestFullDisk(t *testing.T) {
 // TestFullRaftDisk fills the disk of one of three members of headquarters, once of the root and once of
 // another one.
 func TestFullRaftDisk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	for _, full := range []string{"root", "follower"} {
 		t.Run(full, func(t *testing.T) {
-			if full == "follower" && testing.Short() {
-				t.Skip("long: make test-long runs it")
-			}
 			t.Parallel()
 			var specs []spec
 			disks := map[string]*smallDisk{}
