@@ -21,10 +21,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/ramdisk"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(ramdisk.Tests{M: m}) }
 
 // fake is an agent whose responses are functions. Without a function, the method is not implemented.
 type fake struct {

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -112,11 +113,7 @@ func (p pkg) rel() (string, bool) { return strings.CutPrefix(p.ImportPath, modul
 // load returns this module's packages, as listed by the go command.
 func load(t *testing.T) []pkg {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-e",
-		"-json=ImportPath,Name,Dir,Standard,GoFiles,Imports,Deps,TestGoFiles,XTestGoFiles", "./...")
-	cmd.Dir = filepath.Join("..", "..")
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
+	out, err := goList()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
@@ -135,6 +132,14 @@ func load(t *testing.T) []pkg {
 	}
 	return pkgs
 }
+
+// goList runs only once, because it takes a second.
+var goList = sync.OnceValues(func() ([]byte, error) {
+	cmd := exec.Command("go", "list", "-e",
+		"-json=ImportPath,Name,Dir,Standard,GoFiles,Imports,Deps,TestGoFiles,XTestGoFiles", "./...")
+	cmd.Dir, cmd.Stderr = filepath.Join("..", ".."), os.Stderr
+	return cmd.Output()
+})
 
 // below reports whether p is root or below it.
 func below(p, root string) bool { return p == root || strings.HasPrefix(p, root+"/") }

@@ -12,6 +12,7 @@ import (
 	ggcr "github.com/google/go-containerregistry/pkg/registry"
 	"go.uber.org/goleak"
 
+	"github.com/fanout-io/fanout/internal/ramdisk"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -21,7 +22,7 @@ func TestMain(m *testing.M) {
 	if config := os.Getenv(distributionEnv); config != "" {
 		log.Fatal(serveDistribution(config))
 	}
-	goleak.VerifyTestMain(m,
+	goleak.VerifyTestMain(ramdisk.Tests{M: m},
 		// The distribution registry never stops the goroutine that sends its own notifications.
 		goleak.IgnoreAnyFunction("github.com/docker/go-events.(*Broadcaster).run"),
 	)
