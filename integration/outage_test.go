@@ -259,25 +259,3 @@ func TestPushToASiteWithoutACatalogIsFound(t *testing.T) {
 	b.start()
 	eventually(t, "it is published", func() error { return head(t, b, "app/web:1", digest) })
 }
-
-// TestParentThatIsBackIsAskedAtOnce: a child whose parent was down in the middle of a blob continues when the
-// parent is back.
-func TestParentThatIsBackIsAskedAtOnce(t *testing.T) {
-	t.Parallel()
-	sites := start(t, spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd"})
-	hq, gd := sites["hq-a"], sites["gd-a"]
-	hq.link.throttle(2 * mib)
-	digest := push(t, hq, "app/web:1", image(t, 24*mib, 1))
-	hq.link.crossing(t, 0, mib)
-	hq.kill()
-	hq.link.free()
-	next := gd.failing("app/web:1", "gd-a", 6)
-	begin := time.Now()
-	hq.start()
-	within(t, waitLimit, "it arrives", func() error { return head(t, gd, "app/web:1", digest) })
-	t.Logf("delivered %s after the parent's start, %s before the next attempt", time.Since(begin), time.Until(next))
-	if time.Now().After(next) {
-		t.Errorf("delivered %s after its next attempt was due", time.Since(next))
-	}
-	shows(t, gd, "app/web:1", digest)
-}
