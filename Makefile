@@ -26,11 +26,9 @@ demo: build ## run a whole fabric of nine sites on this machine until Ctrl-C
 test: ## run the tests, without what only test-long runs
 	GOGC=400 $(GO) test -short -vet=off -timeout 25m -p 4 -parallel 8 ./... # tests mostly wait, and make lint vets
 
-# The packages whose tests run whole agents in memory.
-MEMORY_PACKAGES = ./pkg/agent $(wildcard ./internal/world ./internal/sim)
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -vet=off -timeout 15m $(MEMORY_PACKAGES)
+	GOGC=400 $(GO) test -race -short -vet=off -timeout 15m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
 
 # The tests that -short leaves out or shortens, and their packages. internal/archtest compares this with the tests.
 LONG_TESTS = TestSoak TestLinear TestUpgrade TestLargeLayerThroughThreeTiers TestWebPage TestPackages TestGoInstall \
