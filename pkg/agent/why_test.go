@@ -45,9 +45,17 @@ func newHarborTree(t *testing.T) *harborTree {
 	return &harborTree{t, sites["hq"], sites["hq/gd"], h, password}
 }
 
+// delayed makes a webhook arrive later than its push, also in virtual time.
+type delayed struct{ http.RoundTripper }
+
+func (d delayed) RoundTrip(r *http.Request) (*http.Response, error) {
+	time.Sleep(time.Millisecond)
+	return d.RoundTripper.RoundTrip(r)
+}
+
 // serveHarbor serves a Harbor for one site.
 func serveHarbor(t testing.TB) (h *harbortest.Harbor, g *gate, passwordFile string) {
-	h = harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}, HookTransport: transport(t)})
+	h = harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}, HookTransport: delayed{transport(t)}})
 	url := serveHTTP(t, h)
 	t.Cleanup(h.Close)
 	passwordFile = filepath.Join(t.TempDir(), "password")
