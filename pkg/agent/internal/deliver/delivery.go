@@ -266,11 +266,11 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if now == digest { // also if another worker was faster, or the set of this tag would be put back
+		return nil
+	}
 	if now != d.ours {
 		return fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, now)
-	}
-	if now == digest {
-		return nil
 	}
 	m, err := d.manifest(ctx, digest)
 	if err != nil {
