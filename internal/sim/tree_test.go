@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -76,6 +77,7 @@ type process struct {
 	dataDir string
 	stop    func() // begins a clean stop
 	stopped chan struct{}
+	crashed atomic.Bool
 	resent  int64 // the last reading of its counter
 }
 
@@ -234,7 +236,7 @@ func (t *site) boot() {
 	s.background.Go(func() {
 		defer close(p.stopped)
 		defer conn.Close()
-		if err := a.Run(ctx); ctx.Err() == nil {
+		if err := a.Run(ctx); ctx.Err() == nil && !p.crashed.Load() {
 			s.violated("convergent: the agent of %s has stopped by itself: %v", t.name, err)
 		}
 	})
@@ -275,6 +277,7 @@ func (t *site) crash(powerOff bool) {
 	t.s.still(func() {
 		t.boots++
 		t.s.must(os.CopyFS(t.dataDir(), os.DirFS(p.dataDir)))
+		p.crashed.Store(true) // without its listeners, the agent may return before it is stopped
 		if powerOff {
 			t.host.PowerOff()
 		}
