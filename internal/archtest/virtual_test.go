@@ -97,7 +97,7 @@ func checkSurroundings(f *ast.File, complain complain) {
 // TestLocks: no function waits while it holds a mutex. A goroutine that waits for the mutex would stop virtual time,
 // and could not be canceled. The rule sees one function at a time, and takes a call with a context as a wait.
 func TestLocks(t *testing.T) {
-	eachAgentFile(t, checkLocks, "pkg/agent/internal/deliver/moves.go", "pkg/agent/internal/deliver/goback.go")
+	eachAgentFile(t, checkLocks)
 }
 
 func checkLocks(f *ast.File, complain complain) {

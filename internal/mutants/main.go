@@ -36,15 +36,15 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "a site knows what it did itself: forget the base",
-		file:      "pkg/agent/internal/local/refstate.go",
-		old:       "		st.Base = rec.GetTarget().GetDigest()\n",
-		broken:    "		st.BaseRevision = 0\n",
+		file:      "pkg/agent/internal/refs/stored.go",
+		old:       "	if err := t.put(catalog.RefOf(rec), st); err != nil {\n",
+		broken:    "	if err := t.put(catalog.RefOf(rec), store.RefState{}); err != nil {\n",
 		pkg:       "./integration", test: "TestDrift",
 		says: "where says drifted of app/web:changes at rp-a: not within",
 	},
 	{
 		guarantee: "a repository in the registry belongs to one in the catalog: let another have it too",
-		file:      "pkg/agent/internal/local/names.go",
+		file:      "pkg/agent/internal/naming/names.go",
 		old:       "	if owner == \"\" || owner == repo {\n",
 		broken:    "	if true {\n",
 		pkg:       "./integration", test: "TestOtherNamesAtASite",
@@ -76,7 +76,7 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "bytes cross a link once: let every member fetch",
-		file:      "pkg/agent/internal/source/sources.go",
+		file:      "pkg/agent/internal/source/neighbors.go",
 		old:       "if !roster.IsCarrier || f.Config.Headquarters() {",
 		broken:    "if f.Config.Headquarters() {",
 		pkg:       "./integration", test: "TestFollowersTakeNothingFromTheParent",

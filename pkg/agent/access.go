@@ -19,7 +19,7 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 			return
 		}
 		if snap.Founded() && snap.Level() >= catalog.AccessLevel && a.Node.IsRoot() {
-			err := a.Change(ctx, "access.initial", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
+			err := a.member.Change(ctx, "access.initial", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
 				SetAccess: &catalogv1.SetAccess{Access: a.initialAccess}}})
 			if err != nil && ctx.Err() == nil && !logged {
 				a.Logger.Warn("access.initial is not applied yet", "error", err)

@@ -240,7 +240,7 @@ func (f *actors) alice(s *joined) adminv1.AdminServiceClient {
 // propose changes the catalog of headquarters. Its agents may change the record meanwhile.
 func (f *actors) propose(change func() *catalogv1.Change) {
 	f.t.Helper()
-	waitFor(f.t, "a change for the next command", func() error { return f.hq.Change(f.t.Context(), "test", change()) })
+	waitFor(f.t, "a change for the next command", func() error { return f.hq.member.Change(f.t.Context(), "test", change()) })
 }
 
 // revision returns that of the image at headquarters.

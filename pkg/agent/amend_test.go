@@ -43,7 +43,7 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 		if digest := hq.shown(ref); digest != "" {
 			t.Fatalf("the tag was put back, and shows %s", digest)
 		}
-		if hq.history.Disputed.LastTime(ref).IsZero() {
+		if hq.refs.DisputedFor(at(ref), "") == 0 {
 			return errors.New("it does not")
 		}
 		return nil

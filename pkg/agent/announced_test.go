@@ -130,7 +130,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	announce(t, a, registry.ActionDelete, deleted.Repository, deleted.Tag, "")
-	until(t, "the deletion is noticed", func() bool { return a.Progress.Get(deleted).GetState() == "drifted" })
+	until(t, "the deletion is noticed", func() bool { return a.refs.Pending(deleted).GetState() == "drifted" })
 
 	subjectOf := func(repo string) string {
 		rec, _ := a.Node.Catalog().Get(catalog.Ref{Repository: repo, Tag: "1"})
@@ -250,12 +250,12 @@ func testAnnouncedLate(t *testing.T) {
 	for range 3 { // sweeps check it, too
 		m.Queue.Add(k)
 		until(t, "a worker has checked it", func() bool { n, _ := m.publisher.Announced.Get(k); return n.Seen })
-		if p := m.publisher.Unpublished.Get(ref); !strings.Contains(p.GetReason(), "does not show it yet") {
+		if p := m.refs.Unpublished(ref); !strings.Contains(p.GetReason(), "does not show it yet") {
 			t.Fatalf("it is reported as %v", p)
 		}
 	}
 	c.put(t, ref.Repository, ref.Tag, note("late"))
 	m.publisher.CheckChange(t.Context(), k)
 	m.publishes(ref.String())
-	until(t, "it is no longer reported", func() bool { return m.publisher.Unpublished.Get(ref) == nil })
+	until(t, "it is no longer reported", func() bool { return m.refs.Unpublished(ref) == nil })
 }

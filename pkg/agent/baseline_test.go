@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -61,7 +61,7 @@ func (m *master) hasMarker() {
 	m.t.Helper()
 	waitFor(m.t, "there is a marker", func() error {
 		var known history.Counts
-		if err := m.ReadValue(local.MarkerKey, &known); err != nil || known.Confirmed == 0 {
+		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("marker %+v, %v", known, err)
 		}
 		return nil
@@ -73,13 +73,13 @@ func (m *master) hasMarker() {
 func (m *master) raisedMarker() {
 	m.t.Helper()
 	var was history.Counts
-	if err := m.ReadValue(local.MarkerKey, &was); err != nil {
+	if err := m.Store.ReadValue(history.MarkerKey, &was); err != nil {
 		m.t.Fatal(err)
 	}
-	m.RegistryChanged.Set()
+	m.refs.Written.Set()
 	waitFor(m.t, "the marker is raised", func() error {
 		var known history.Counts
-		if err := m.ReadValue(local.MarkerKey, &known); err != nil || known.Confirmed <= was.Confirmed {
+		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed <= was.Confirmed {
 			return fmt.Errorf("marker %+v, %v", known, err)
 		}
 		return nil
@@ -110,7 +110,7 @@ func (m *master) leaves(ids ...string) {
 	slices.Sort(ids)
 	waitFor(m.t, fmt.Sprint("old images ", ids), func() error {
 		var found []string
-		err := m.history.EachExisting(func(ref catalog.Ref, _ store.RefState) bool {
+		err := m.history.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 			found = append(found, ref.String())
 			return true
 		})
@@ -147,7 +147,7 @@ func testBaselineClosedRepository(t *testing.T) {
 	c.put(t, "app/web", "old", note("old"))
 	g.refuses(under("/v2/closed/app/"))
 	m := newMaster(t, g.url, "").start().ready()
-	if err := m.sweepErr(); keeper.UnreadOf(err) == nil || !strings.Contains(err.Error(), "closed/app") {
+	if err := m.sweepErr(); sweep.UnreadOf(err) == nil || !strings.Contains(err.Error(), "closed/app") {
 		t.Errorf("the sweep reports %v", err)
 	}
 	c.put(t, "app/web", "new", note("new"))
@@ -187,7 +187,7 @@ func testBaselineHangingRepository(t *testing.T) {
 	c.put(t, "app/web", "new", note("new"))
 	m.publishes("app/web:new")
 	m.leaves("app/web:old")
-	if err := m.sweepErr(); keeper.UnreadOf(err) == nil || !strings.Contains(err.Error(), "hangs/app") {
+	if err := m.sweepErr(); sweep.UnreadOf(err) == nil || !strings.Contains(err.Error(), "hangs/app") {
 		t.Errorf("the sweep reports %v", err)
 	}
 	close(over)
@@ -350,7 +350,7 @@ func testBaselineWiped(t *testing.T) {
 func deleteMarker(t *testing.T, direct string) {
 	t.Helper()
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err := client.DeleteTag(t.Context(), local.MarkerRepository, history.MarkerTag("hq-a")); err != nil {
+	if err := client.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag("hq-a")); err != nil {
 		t.Fatal(err)
 	}
 }

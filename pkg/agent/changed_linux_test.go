@@ -112,7 +112,7 @@ func testKeepsChangingRaftLog(t *testing.T) {
 
 	restore()
 	waitFor(t, "both show the same", func() error {
-		if a, b, p := leader.shown(ref), member.shown(ref), member.publisher.PendingHere(at(ref)); a != b || p != nil {
+		if a, b, p := leader.shown(ref), member.shown(ref), member.refs.ToDo(at(ref)); a != b || p != nil {
 			return fmt.Errorf("%s and %s; pending: %v", a, b, p)
 		}
 		return nil
@@ -141,15 +141,15 @@ func testHoldsLateCatalog(t *testing.T) {
 	leader.must(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
 		Repository: "app/web", Tag: "1", Target: lost.GetTarget(), Site: member.Config.Site, Winner: digests[0], Revision: won.GetRevision(),
 		Reason: "pushed differently"}}}})
-	if err := member.Hold(t.Context(), "app/web", digests[1]); err != nil {
+	if err := member.registry.Hold(t.Context(), "app/web", digests[1]); err != nil {
 		t.Fatal(err)
 	}
 	holds := func(ctx context.Context) {
 		t.Helper()
-		if err := member.keeper.ReleaseHolds(ctx); err != nil {
+		if err := member.sweeper.ReleaseHolds(ctx); err != nil {
 			t.Error(err)
 		}
-		if held, err := member.HasHold("app/web", digests[1]); !held || err != nil {
+		if held, err := member.registry.HasHold("app/web", digests[1]); !held || err != nil {
 			t.Errorf("the hold is gone: %v", err)
 		}
 	}

@@ -32,7 +32,7 @@ fabric: {listen: %q, parents: [%q]}, http: {listen: %q}, registry: {type: embedd
 		return strings.Contains(text, addr) && strings.Contains(text, city.Config.Fabric.Advertise)
 	}
 	where := func() *adminv1.SiteRef {
-		rec, _ := hq.Record(ref)
+		rec, _ := hq.desired.Record(ref)
 		all := hq.overview.Where(ref, rec).GetSites()
 		return all[len(all)-1]
 	}

@@ -10,7 +10,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -29,7 +29,7 @@ const (
 // attach to it. The roots of those groups report what is below them. It is for one term of leadership, and one
 // goroutine.
 type contactReporter struct {
-	events  *local.Events
+	events  *events.Log
 	group   string
 	members contacts
 	groups  contacts

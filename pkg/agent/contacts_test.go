@@ -9,14 +9,14 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // TestContactReporter: a loss that lasts is reported once, and so is its end. A short break, a change of a root, a state that is
 // not known yet, and groups below an attached one are not reported. A link that breaks again and again is counted.
 func TestContactReporter(t *testing.T) {
-	e := local.NewEvents("hq-a")
+	e := events.New("hq-a", nil)
 	c := &contactReporter{events: e, group: "hq", members: contacts{}, groups: contacts{}}
 	begin := time.Date(2026, 11, 25, 8, 0, 0, 0, time.UTC)
 	type group struct {

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
@@ -21,7 +19,7 @@ func (a *Agent) watchFaults(ctx context.Context) {
 	defer stop()
 	var known []faults.Fault
 	for logged := time.Now(); ; {
-		now, again := a.Faults(), time.Since(logged) >= repeatFaults
+		now, again := a.faults.All(), time.Since(logged) >= repeatFaults
 		for _, f := range now {
 			if again || !slices.Contains(known, f) {
 				a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)
@@ -33,9 +31,7 @@ func (a *Agent) watchFaults(ctx context.Context) {
 			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
 		}
 		if len(corrected) > 0 {
-			waiting := map[string]*treev1.PendingRef{}
-			a.publisher.Unpublished.AddTo(waiting)
-			for _, p := range waiting {
+			for _, p := range a.refs.AllUnpublished() {
 				a.Queue.Add(work.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
 			}
 		}
@@ -58,7 +54,7 @@ func (a *Agent) watchFaults(ctx context.Context) {
 
 // faultTexts returns the faults for the report of this site.
 func (a *Agent) faultTexts() (out []string) {
-	for _, f := range a.Faults() {
+	for _, f := range a.faults.All() {
 		out = append(out, f.Text)
 	}
 	return out

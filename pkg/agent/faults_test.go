@@ -46,7 +46,7 @@ func testFaultsStored(t *testing.T) {
 	f, ctx := newIssuing(t, time.Hour), t.Context()
 	server := &admin.Server{Parts: f.hq.admin, Local: true}
 	store := func(c *catalogv1.Change) {
-		waitFor(t, "the change is stored", func() error { return f.hq.Change(ctx, "alice", c) })
+		waitFor(t, "the change is stored", func() error { return f.hq.member.Change(ctx, "alice", c) })
 	}
 	apply := func(name, delivery, repositories string) error {
 		_, err := server.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Upsert: true,

@@ -19,11 +19,10 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
-	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -124,9 +123,8 @@ func testForeignLayersSourceAway(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	some := local.New(&config.Config{}, "test", gd.Logger, nil)
-	some.Registry, some.Store, some.Wants = gd.Registry, gd.Store, wants
-	if all, part := gd.source.HasWhole(p), source.New(some).HasWhole(p); !all || part {
+	some := &source.Local{Registry: gd.registry, Checks: gd.Checks, Store: gd.Store, Platforms: wants}
+	if all, part := gd.content.HasWhole(p), some.HasWhole(p); !all || part {
 		t.Errorf("whole: %v; with some platforms: %v", all, part)
 	}
 
@@ -150,18 +148,15 @@ func testForeignLayersEarlierVersion(t *testing.T) {
 	hq.putBlob("win/a", layer)
 	image := hq.putArtifact("win/a", "", map[string]any{"layers": []any{foreign(layer)}})
 	config := registry.DigestOf([]byte("{}"))
-	hq.source.Closures.Put(image.GetDigest(), source.Closure{image.GetDigest(): true, config: false}) // as an earlier version has it
+	hq.content.Closures.Put(image.GetDigest(), source.Closure{image.GetDigest(): true, config: false}) // as an earlier version has it
 	hq.asBefore("win/a:1", image)
 	gd.shows("win/a:1", image.GetDigest())
 	if _, err := gd.Registry.StatBlob(t.Context(), "win/a", registry.DigestOf(layer)); !errors.Is(err, registry.ErrNotFound) {
 		t.Errorf("the layer: %v", err)
 	}
 	gd.state("win/a:1", "accepted", "s0 runs a version that does not carry foreign layers")
-	hq.source.Closures.Put(image.GetDigest(), nil) // upgraded
-	ref := at("win/a:1")
-	why, _ := gd.LacksLayers.Why(ref, image.GetDigest())
-	gd.LacksLayers.Note(ref, image.GetDigest(), why, time.Now().Add(-local.LayersRetry))
-	gd.Queue.Add(work.KeyOf(ref))
+	hq.content.Closures.Put(image.GetDigest(), nil) // upgraded
+	time.Sleep(refs.LayersRetry)
 	gd.hasBlob("win/a", registry.DigestOf(layer))
 	gd.state("win/a:1", "")
 }
@@ -223,13 +218,13 @@ func testBuildCache(t *testing.T) {
 	// An earlier version asks for the layers as manifests. Headquarters must not read one as such.
 	req := &transferv1.ManifestsRequest{Caller: &transferv1.Caller{Site: "old"},
 		Purpose: audit.PurposeOf(hq.recordOf("app/cache:main"), digest)}
-	if _, err := hq.source.ServeManifest(t.Context(), req, registry.DigestOf(layer)); transfer.OlderVersionOf(err).Error() != "old runs a version that does not carry build caches" {
+	if _, err := (&source.Server{Sites: hq.sites}).ServeManifest(t.Context(), req, registry.DigestOf(layer)); transfer.OlderVersionOf(err).Error() != "old runs a version that does not carry build caches" {
 		t.Errorf("a layer as a manifest: %v", err)
 	}
 }
 
 func (l *live) recordOf(ref string) *catalogv1.Record {
-	_, rec := l.Record(at(ref))
+	_, rec := l.desired.Record(at(ref))
 	return rec
 }
 
@@ -252,7 +247,7 @@ func testPlatformDeleted(t *testing.T) {
 	for _, site := range []*live{hq, gd} {
 		site.request(http.MethodDelete, "/v2/app/a/manifests/"+platform.GetDigest(), "", nil)
 		if site == gd { // its registry sends no notifications
-			s := keeper.NewSweeper(site.keeper)
+			s := sweep.New(site.sweeper.Deps)
 			s.Begin(true)
 			if err := s.CheckPlatforms(t.Context(), site.recordOf("app/a:1")); err != nil {
 				t.Fatal(err)

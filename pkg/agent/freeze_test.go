@@ -74,7 +74,7 @@ func testFreeze(t *testing.T) {
 		}
 	}
 	waitFor(t, "headquarters reports the reason", func() error {
-		raw, _ := hq.Record(at("app/web:1"))
+		raw, _ := hq.desired.Record(at("app/web:1"))
 		for _, s := range hq.overview.Where(at("app/web:1"), raw).GetSites() {
 			if frozen := s.GetGroup() != "hq"; (s.GetState() == "held" && strings.Contains(s.GetReason(), "the fair")) != frozen {
 				return fmt.Errorf("of %s: %s: %s", s.GetGroup(), s.GetState(), s.GetReason())

@@ -9,12 +9,15 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -25,13 +28,12 @@ import (
 func (a *Agent) reportHealth(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	state, since := "", local.Now()
+	state, since := "", timestamppb.Now()
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, received := a.starting(), a.keeper.Comparing(), a.Progress.Covers()
-		pending, revision := a.Progress.Snapshot()
-		a.publisher.Unpublished.AddTo(pending)
+		starting, comparing, received := a.starting(), a.sweeper.Comparing(), a.refs.Covers()
+		pending, revision := a.refs.Report()
 		health := a.health(pending, revision, starting)
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
@@ -41,7 +43,7 @@ func (a *Agent) reportHealth(ctx context.Context) {
 			health.State, health.Reason = "syncing", "the registry is being compared with the catalog"
 		}
 		if health.GetState() != state {
-			state, since = health.GetState(), local.Now()
+			state, since = health.GetState(), timestamppb.Now()
 		}
 		health.StateSince = since
 		a.addBlobs(pending)
@@ -50,7 +52,7 @@ func (a *Agent) reportHealth(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.Progress.Dirty:
+		case <-a.report:
 		case <-tick.C:
 		}
 		if early := time.Until(next); early > 0 && !work.Sleep(ctx, early) {
@@ -61,14 +63,14 @@ func (a *Agent) reportHealth(ctx context.Context) {
 
 // addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.
 func (a *Agent) addBlobs(pending map[string]*treev1.PendingRef) {
-	for _, f := range a.source.Fetcher.Active() {
+	for _, f := range a.sites.Fetcher.Active() {
 		id := f.Request.Repository + ":" + f.Request.Tag
 		p := pending[id]
 		if p == nil || p.GetBlob() != nil || p.GetState() != "delivering" && p.GetState() != "waiting" {
 			continue
 		}
 		p = proto.CloneOf(p)
-		p.Blob = local.BlobProgress(f)
+		p.Blob = source.BlobProgress(f)
 		pending[id] = p
 	}
 }
@@ -79,11 +81,11 @@ func (a *Agent) starting() bool {
 	if a.started.Load() {
 		return false
 	}
-	if !a.Replayed() {
+	if !a.member.Replayed() {
 		return true
 	}
 	snap := a.Node.Catalog() // after the log was read
-	if snap.Resyncing() == "" && a.Progress.Reached() < snap.Position().GetRevision() {
+	if snap.Resyncing() == "" && a.refs.Reached() < snap.Position().GetRevision() {
 		return true
 	}
 	a.started.Store(true)
@@ -94,23 +96,25 @@ func (a *Agent) starting() bool {
 func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, starting bool) *treev1.SiteHealth {
 	state := a.Checks.State()
 	h := &treev1.SiteHealth{
-		Site: a.Config.Site, Group: a.Config.Group, Registry: a.Address, RegistryType: a.Config.Registry.Type,
-		RegistryOk: a.Registry != nil && state.Err == nil, Revision: revision, Rate: a.source.Fetcher.Rate(),
+		Site: a.Config.Site, Group: a.Config.Group, Registry: a.explainer.Address, RegistryType: a.Config.Registry.Type,
+		RegistryOk: a.Registry != nil && state.Err == nil, Revision: revision, Rate: a.sites.Fetcher.Rate(),
 		FabricAddress: a.Config.Fabric.Advertise, Version: a.Version, Incarnation: a.Store.Incarnation(),
-		Starting: starting, RegistryOpen: a.Config.OpenRegistry(), RegistryOpenSince: local.TimestampOf(a.RegistryOpenSince),
-		ExistingImages: uint64(a.history.Existing.Images.Load()), ExistingSince: local.TimestampOf(a.history.Existing.Since()),
-		Platforms: strings.Fields(a.Wants.String()),
-		Compared:  local.TimestampOf(a.publisher.PolledAt()), Shadow: a.Shadow(),
+		Starting: starting, RegistryOpen: a.Config.OpenRegistry(), RegistryOpenSince: words.Timestamp(a.RegistryOpenSince),
+		ExistingImages: uint64(a.history.Existing.Images.Load()), ExistingSince: words.Timestamp(a.history.Existing.Since()),
+		Platforms: strings.Fields(a.desired.Platforms.String()),
+		Compared:  words.Timestamp(a.publisher.PolledAt()), Shadow: a.desired.Shadow(),
 	}
-	if len(a.source.Fetcher.Active()) == 0 {
+	if len(a.sites.Fetcher.Active()) == 0 {
 		h.Rate = 0 // the rate is a mean of the last seconds
 	}
 	if state.Err != nil {
-		h.RegistryFailingSince = local.TimestampOf(state.Since)
+		h.RegistryFailingSince = words.Timestamp(state.Since)
 	}
 	a.putResources(h)
 	a.publisher.ReportWebhooks(h)
-	a.AddNames(h)
+	for _, r := range a.Config.Registry.Names.List() {
+		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
+	}
 	h.Faults = a.faultTexts()
 	for _, p := range pending {
 		h.BytesLeft += p.GetBytesLeft()
@@ -137,13 +141,13 @@ func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 	h.State = "degraded"
 	switch {
 	case a.Node.Removed():
-		h.Reason = a.RemovedReason()
+		h.Reason = a.member.RemovedReason()
 	case a.Node.Estranged() != "":
 		h.Reason = a.Node.Estranged()
 	case a.Registry == nil && diskErr == nil:
 		h.State = "witness"
 	case regErr != nil:
-		h.Trouble = a.ExplainWithError(regErr)
+		h.Trouble = a.explainer.ExplainWithError(regErr)
 		h.Reason = h.GetTrouble().GetSummary()
 		if e := new(registry.Error); errors.As(regErr, &e) && !e.NextLogin.IsZero() {
 			h.Reason += "; next try at " + clock(e.NextLogin)
@@ -151,10 +155,10 @@ func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 			h.Reason += "; asked again every second"
 		}
 	case diskErr != nil:
-		h.Trouble = a.ExplainWithError(diskErr)
-		h.Reason = "raft log: " + a.Summarize(diskErr) + "; written again every second"
-	case !h.GetStarting() && a.DifferentSetting() != "":
-		h.Reason = "the configuration differs from the group's settings in " + a.DifferentSetting() +
+		h.Trouble = a.explainer.ExplainWithError(diskErr)
+		h.Reason = "raft log: " + a.explainer.Summarize(diskErr) + "; written again every second"
+	case !h.GetStarting() && setup.DifferentSetting(a.Config, a.desired) != "":
+		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(a.Config, a.desired) +
 			"; set it to the same at all members, and restart them"
 	default:
 		return false
@@ -168,7 +172,7 @@ func (a *Agent) setPendingProblem(
 ) bool {
 	failed := selectRefs(pending, isFailed)
 	refused := selectRefs(pending, func(p *treev1.PendingRef) bool {
-		return p.GetState() == publish.StateUnpublished && p.GetAttempts() > 0
+		return p.GetState() == refs.Unpublished && p.GetAttempts() > 0
 	})
 	h.State = "degraded"
 	switch {
@@ -179,13 +183,13 @@ func (a *Agent) setPendingProblem(
 		h.Reason, h.Trouble = publish.DescribeUnpublished(refused.first, pending[refused.first],
 			refused.n), causes.PendingProblem(pending[refused.first])
 	case sweepErr != nil:
-		h.Reason = "sweep: " + a.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
-		h.Trouble = a.ExplainWithError(sweepErr)
+		h.Reason = "sweep: " + a.explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
+		h.Trouble = a.explainer.ExplainWithError(sweepErr)
 	case h.GetStarting(): // the catalog may be out of date
 		return false
-	case a.keeper.HeldDeletions() > 0:
+	case a.publisher.HeldDeletions() > 0:
 		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list'",
-			a.keeper.HeldDeletions())
+			a.publisher.HeldDeletions())
 	case a.lostPushes() > 0:
 		h.State, h.Reason = "conflict", describeLost(a.lostPushes())
 	default:
@@ -197,10 +201,10 @@ func (a *Agent) setPendingProblem(
 // setProgress sets the state if nothing is wrong.
 func (a *Agent) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
 	publishing := selectRefs(pending,
-		func(p *treev1.PendingRef) bool { return p.GetState() == publish.StateUnpublished })
+		func(p *treev1.PendingRef) bool { return p.GetState() == refs.Unpublished })
 	drifted := selectRefs(pending, func(p *treev1.PendingRef) bool { return p.GetState() == "drifted" })
 	todo := selectRefs(pending, func(p *treev1.PendingRef) bool {
-		return !slices.Contains([]string{publish.StateUnpublished, "drifted", "accepted", "held"}, p.GetState())
+		return !slices.Contains([]string{refs.Unpublished, "drifted", "accepted", "held"}, p.GetState())
 	})
 	head := a.Node.Roster().Head
 	switch {

@@ -18,7 +18,7 @@ func testManifestsBytesAreNotHeld(t *testing.T) {
 		t.Error(err)
 	}
 
-	_, c, err := hq.source.ReadClosure(t.Context(), "app/many", digest)
+	_, c, err := hq.content.ReadClosure(t.Context(), "app/many", digest)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,10 +10,12 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
@@ -43,11 +45,11 @@ func testHoldsCopied(t *testing.T) {
 		if !undo {
 			req.Sites, req.Repositories = []string{s.Config.Site}, []string{"app/**"}
 		}
-		if err := hq.keeper.TakeOver(t.Context(), req, "ann"); err != nil {
+		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		waitFor(t, "the site knows", func() error {
-			if got := s.Shadow().GetTakenOver(); slices.Contains(got, req.GetRule()) == undo {
+			if got := s.desired.Shadow().GetTakenOver(); slices.Contains(got, req.GetRule()) == undo {
 				return fmt.Errorf("it has %q", got)
 			}
 			return nil
@@ -66,7 +68,7 @@ func testHoldsCopied(t *testing.T) {
 		t.Helper()
 		for range 2 { // the first one may only note the hold
 			for _, s := range []*live{gd, sz} {
-				if err := s.keeper.Sweeper.Sweep(t.Context(), true); err != nil {
+				if err := s.sweeper.Sweep(t.Context(), true); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -77,7 +79,7 @@ func testHoldsCopied(t *testing.T) {
 	first := hq.push("app/web:1")
 	hold := local.HoldTag(first)
 	tags("fanout delivers to one, and Harbor to the other", "1", first, first)
-	_, rec := hq.Record(at("app/web:1"))
+	_, rec := hq.desired.Record(at("app/web:1"))
 	if _, err := hq.publisher.Unpublish(t.Context(), at("app/web:1"), rec, "", "user/li"); err != nil {
 		t.Fatal(err)
 	}
@@ -116,14 +118,14 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	m.publishes("app/web:1")
 	shown := func(repo, tag string) string {
 		t.Helper()
-		digest, err := m.Observe(t.Context(), catalog.Ref{Repository: repo, Tag: tag})
+		digest, err := m.registry.Observe(t.Context(), catalog.Ref{Repository: repo, Tag: tag})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return digest
 	}
 	waitFor(t, "the registry has a marker", func() error {
-		if shown(local.MarkerRepository, history.MarkerTag("hq-a")) == "" {
+		if shown(registry.MarkerRepository, history.MarkerTag("hq-a")) == "" {
 			return errors.New("none")
 		}
 		return nil
@@ -132,10 +134,10 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	hold := local.HoldTag(held)
 	c.put(t, "app/web", hold, note("old"))
 	other := history.MarkerTag("a site of another fabric")
-	c.put(t, local.MarkerRepository, other, note("marker"))
+	c.put(t, registry.MarkerRepository, other, note("marker"))
 	for _, want := range []string{held, ""} {
 		for range 2 { // the first sweep only notes it
-			if err := m.keeper.Sweeper.Sweep(t.Context(), true); err != nil {
+			if err := m.sweeper.Sweep(t.Context(), true); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -143,7 +145,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 			t.Errorf("the hold shows %q, want %q", got, want)
 		}
 		if want != "" {
-			if err := m.Registry.DeleteTag(t.Context(), local.MarkerRepository, other); err != nil {
+			if err := m.Registry.DeleteTag(t.Context(), registry.MarkerRepository, other); err != nil {
 				t.Fatal(err)
 			}
 		}

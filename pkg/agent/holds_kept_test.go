@@ -16,12 +16,12 @@ func testHoldsKeptByRule(t *testing.T) {
 	digest := h.hq.push("team/app:1")
 	h.gd.shows("team/app:1", digest)
 	h.gd.state("team/app:1", "")
-	if err := h.gd.Hold(t.Context(), "team/app", digest); err != nil {
+	if err := h.gd.registry.Hold(t.Context(), "team/app", digest); err != nil {
 		t.Fatal(err)
 	}
 	release := func(held string, reports int) {
 		t.Helper()
-		if err := h.gd.keeper.ReleaseHolds(t.Context()); err != nil {
+		if err := h.gd.sweeper.ReleaseHolds(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if got := h.harbor.Tag("team/app", local.HoldTag(digest)); got != held {

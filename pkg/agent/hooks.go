@@ -9,10 +9,11 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -26,8 +27,8 @@ const maxHook = 4 << 20
 // says where to look, and its time orders pushes of one tag at several registries, unless it is in the future.
 func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if a.publisher.WebhookSecret != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")),
-			[]byte(a.publisher.WebhookSecret)) != 1 {
+		if a.webhookSecret != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")),
+			[]byte(a.webhookSecret)) != 1 {
 			why := "the header Authorization is not the text of webhook.secretFile"
 			if r.Header.Get("Authorization") == "" {
 				why = "there is no header Authorization with the text of webhook.secretFile"
@@ -68,7 +69,7 @@ func (a *Agent) hooked(ctx context.Context, parse func([]byte) ([]registry.Event
 	events, err := parse(body)
 	known := false
 	for _, ev := range events {
-		if ev.Repository, known = a.CatalogName(ev.Repository); !known {
+		if ev.Repository, known = a.Names.CatalogName(ev.Repository); !known {
 			continue
 		}
 		a.notice(ctx, ev)
@@ -78,7 +79,7 @@ func (a *Agent) hooked(ctx context.Context, parse func([]byte) ([]registry.Event
 
 // notice queues what an event names.
 func (a *Agent) notice(ctx context.Context, ev registry.Event) {
-	if a.Registry == nil || registry.IsHoldTag(ev.Tag) || local.OwnRepository(ev.Repository) ||
+	if a.Registry == nil || registry.IsHoldTag(ev.Tag) || desired.OwnRepository(ev.Repository) ||
 		registry.IsPlaceholder(ev.Repository, ev.Tag, ev.Digest) || ev.UserAgent == userAgent(a.Version) ||
 		a.Registry.InProxyCache(ev.Repository) {
 		return
@@ -99,8 +100,9 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 		}
 	case ev.Tag != "":
 		if ev.Action == registry.ActionPush {
-			a.history.Pushes.Add(ev.Repository+":"+ev.Tag, ev.Digest, ev.Actor, at)
-			a.history.StorePush(catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}, ev.Digest, at)
+			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
+			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor})
+			a.history.StorePush(ref, ev.Digest, at)
 		}
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 		a.publisher.ExpectChange(k, change, publish.FirstCheck)

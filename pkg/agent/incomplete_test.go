@@ -46,7 +46,7 @@ func testIncomplete(t *testing.T) {
 		if !errors.As(err, new(*causes.IncompleteError)) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", ref, err, want)
 		}
-		if trouble := hq.Explain(ref, err); trouble.GetCause() != "image-incomplete" || !strings.Contains(trouble.GetSummary(), want) {
+		if trouble := hq.explainer.Explain(ref, err); trouble.GetCause() != "image-incomplete" || !strings.Contains(trouble.GetSummary(), want) {
 			t.Errorf("%s: %v", ref, trouble)
 		}
 	}

@@ -91,7 +91,7 @@ func (g *gate) wrote() (out []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, w := range g.written {
-		if !strings.Contains(w, local.MarkerRepository) {
+		if !strings.Contains(w, registry.MarkerRepository) {
 			out = append(out, w)
 		}
 	}
@@ -185,7 +185,7 @@ func (l *live) shown(ref string) string {
 
 // observed is shown for a registry that may refuse the question for now.
 func (l *live) observed(ref string) (string, error) {
-	d, err := l.Observe(context.Background(), at(ref))
+	d, err := l.registry.Observe(context.Background(), at(ref))
 	if errors.Is(err, registry.ErrProxyCache) {
 		return "", nil
 	}
@@ -196,7 +196,7 @@ func (l *live) shows(ref, digest string) {
 	l.t.Helper()
 	waitFor(l.t, l.Config.Group+" shows "+ref, func() error {
 		if d, err := l.observed(ref); err != nil || d != digest {
-			p, _ := l.Progress.Snapshot()
+			p, _ := l.refs.AllPending()
 			return fmt.Errorf("it shows %q (error %v), want %q; pending: %v", d, err, digest, p[ref])
 		}
 		return nil
@@ -207,7 +207,7 @@ func (l *live) shows(ref, digest string) {
 func (l *live) state(ref, state string, words ...string) {
 	l.t.Helper()
 	waitFor(l.t, l.Config.Group+" reports "+ref+" as "+state, func() error {
-		all, _ := l.Progress.Snapshot()
+		all, _ := l.refs.AllPending()
 		p := all[ref]
 		if p.GetState() != state {
 			return fmt.Errorf("it reports %v", p)
@@ -277,7 +277,7 @@ func (l *live) rolloutOf(id string, refs []string, as func(string) string, group
 	l.t.Helper()
 	r := &catalogv1.Rollout{Id: id, Plan: &catalogv1.Plan{Name: "p", Timezone: "UTC"}}
 	for _, ref := range refs {
-		_, rec := l.Record(at(ref))
+		_, rec := l.desired.Record(at(ref))
 		to := at(as(ref))
 		r.Items = append(r.Items, &catalogv1.RolloutItem{
 			Repository: to.Repository, Tag: to.Tag, SourceRepository: rec.Repository, SourceTag: rec.Tag,
@@ -303,7 +303,7 @@ func (l *live) ship(id, tag string, soak time.Duration, services ...string) (ima
 		ref := "prod/" + s + ":" + tag
 		refs, images = append(refs, ref), append(images, l.push(ref))
 		waitFor(l.t, ref+" is in the catalog", func() error {
-			if raw, _ := l.Record(at(ref)); raw == nil {
+			if raw, _ := l.desired.Record(at(ref)); raw == nil {
 				return fmt.Errorf("not yet")
 			}
 			return nil
@@ -335,7 +335,7 @@ func same(ref string) string { return ref }
 // retryFailed makes a site try a ref again as soon as headquarters knows that the last attempt failed.
 // Otherwise the test would wait longer after each attempt.
 func (l *live) retryFailed(hq *live, ref string) {
-	p := l.Progress.Get(at(ref))
+	p := l.refs.Pending(at(ref))
 	if known := hq.Node.Health(at(ref)).Pending(l.Config.Site, at(ref)); p.GetState() == "failed" &&
 		known.GetState() == "failed" && known.GetAttempts() == p.GetAttempts() {
 		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})

@@ -10,12 +10,13 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 )
 
 // stateAt returns the state of a ref at a site, as this root reports it.
 func (l *live) stateAt(ref, site string) *adminv1.SiteRef {
 	view := l.Node.Health(at(ref))
-	raw, _ := l.Record(at(ref))
+	raw, _ := l.desired.Record(at(ref))
 	if h := overview.FindSite(view, site); h != nil && raw != nil {
 		return l.overview.SiteRef(view, h, at(ref), raw)
 	}
@@ -89,11 +90,11 @@ func testAcceptedNewRecord(t *testing.T) {
 	hq.push("app/web:1")
 	hq.reportsAt("app/web:1", "s0", "delivered")
 	ref := at("app/web:1")
-	raw, _ := hq.Record(ref)
+	raw, _ := hq.desired.Record(ref)
 	behind := &treev1.SiteHealth{Site: "s0", Group: "hq", State: "synced", Revision: raw.GetRevision() - 1}
 	// A worker that looks at the ref again ends the difference, so each attempt reports it.
 	waitFor(t, "it waits before the site has the record", func() error {
-		hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
+		hq.refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Accepted, Reason: "deleted here"})
 		accepted := hq.stateAt("app/web:1", "s0")
 		s := hq.overview.SiteRef(hq.Node.Health(ref), behind, ref, raw)
 		if accepted.GetState() != "accepted" || s.GetState() != "waiting" {
@@ -102,9 +103,9 @@ func testAcceptedNewRecord(t *testing.T) {
 		return nil
 	})
 	waitFor(t, "it waits before the site has decided on the record", func() error {
-		hq.ReportDifference(ref, raw, "", "accepted", "deleted here", nil)
-		hq.Progress.Want(ref, raw.GetRevision()+1)
-		if p := hq.Progress.Get(ref); p.GetState() != "waiting" {
+		hq.refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Accepted, Reason: "deleted here"})
+		hq.refs.Want(ref, raw.GetRevision()+1)
+		if p := hq.refs.Pending(ref); p.GetState() != "waiting" {
 			return fmt.Errorf("it is %v", p)
 		}
 		return nil

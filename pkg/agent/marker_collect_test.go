@@ -25,7 +25,7 @@ func TestMarker_DistributionCollects(t *testing.T) { inWorld(t, testMarkerDistri
 func testMarkerDistributionCollects(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	waitFor(t, "the registry has a marker", func() error {
-		_, err := hq.Registry.Resolve(t.Context(), local.MarkerRepository, history.MarkerTag(hq.Config.Site))
+		_, err := hq.Registry.Resolve(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site))
 		return err
 	})
 	driver := filesystem.New(filesystem.DriverParameters{RootDirectory: filepath.Join(hq.Config.Registry.Data, "data"), MaxThreads: 100})
@@ -48,7 +48,7 @@ func testMarkerEarlierForm(t *testing.T) {
 	m.hasMarker()
 	m.stop()
 	tag := history.MarkerTag(m.cfg.Site)
-	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+local.MarkerRepository+":"+tag, name.Insecure)
+	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+registry.MarkerRepository+":"+tag, name.Insecure)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,13 +66,13 @@ func testMarkerEarlierForm(t *testing.T) {
 	_, counter := read()
 	client := registryClient(t, registry.Config{URL: m.cfg.Registry.URL})
 	empty := registry.DigestOf([]byte("{}"))
-	if _, err := client.PushBlob(t.Context(), local.MarkerRepository, empty, history.InMemory("{}")); err != nil {
+	if _, err := client.PushBlob(t.Context(), registry.MarkerRepository, empty, local.InMemory("{}")); err != nil {
 		t.Fatal(err)
 	}
 	earlier := registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Content: fmt.Appendf(nil,
 		`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},`+
 			`"layers":[],"annotations":{"io.fanout.counter":%q}}`, registry.MediaTypeOCIManifest, empty, counter)}
-	if err := client.PutManifest(t.Context(), local.MarkerRepository, tag, earlier); err != nil {
+	if err := client.PutManifest(t.Context(), registry.MarkerRepository, tag, earlier); err != nil {
 		t.Fatal(err)
 	}
 	m.start().ready()

@@ -15,7 +15,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -38,7 +37,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	waitFor(t, "the catalog has the first push", shows(old))
 	waitFor(t, "the registry has a marker", func() error {
 		var known history.Counts
-		if err := hq.ReadValue(local.MarkerKey, &known); err != nil || known.Confirmed == 0 {
+		if err := hq.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("%v, %v", known, err)
 		}
 		return nil
@@ -56,7 +55,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := hq.Registry.DeleteTag(t.Context(), local.MarkerRepository, history.MarkerTag(hq.Config.Site)); err != nil {
+	if err := hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site)); err != nil {
 		t.Fatal(err)
 	}
 	if err := remote.Write(ref, img, via(t)); err != nil {

@@ -13,14 +13,14 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // rememberSuccess sets the time of the last delivery, from before this start.
 func (a *Agent) rememberSuccess() error {
 	var last time.Time
-	err := a.Store.RefStates(func(_ string, st store.RefState) bool {
+	err := a.refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		if r := st.Receipt; r != nil && r.At.After(last) {
 			last = r.At
 		}
@@ -98,7 +98,7 @@ var (
 
 // pendingStates are reported even if they are 0, so that rates and alerts work from the start.
 var pendingStates = []string{"waiting", "delivering", "failed", "held", "drifted", "accepted",
-	publish.StateUnpublished}
+	refs.Unpublished}
 
 // seen collects metrics that are computed when they are read.
 type seen struct{ a *Agent }
@@ -147,11 +147,11 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
 		float64(a.Store.Spool().Counters().EvictedBytes))
-	if left, ok := local.FreeSpace(a.Env, a.Config.DataDir); ok {
+	if left, ok := local.FreeSpace(a.env, a.Config.DataDir); ok {
 		gauge(ch, descDiskFree, float64(left), "data")
 	}
 	if a.Embedded != nil {
-		if left, ok := local.FreeSpace(a.Env, a.Config.Registry.Data); ok {
+		if left, ok := local.FreeSpace(a.env, a.Config.Registry.Data); ok {
 			gauge(ch, descDiskFree, float64(left), "registry")
 		}
 	}
@@ -172,11 +172,10 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
 	}
-	pending, _ := a.Progress.Snapshot()
-	a.publisher.Unpublished.AddTo(pending)
+	pending, _ := a.refs.Report()
 	byState, byCause := map[string]int{}, map[string]int{}
 	for _, p := range pending {
-		if p.GetState() == publish.StateUnpublished {
+		if p.GetState() == refs.Unpublished {
 			byCause[cmp.Or(p.GetTrouble().GetCause(), "publishing")]++
 		}
 		if p.GetRefused() {
@@ -196,7 +195,7 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
 	gauge(ch, descTerm, float64(a.Node.Term()))
 	gauge(ch, descHasRoot, flag(a.Node.Roster().Root != ""))
-	if a.Config.Headquarters() && a.Replayed() { // else a restart would end alerts
+	if a.Config.Headquarters() && a.member.Replayed() { // else a restart would end alerts
 		snap := a.Node.Catalog()
 		gauge(ch, descConflicts, tally(snap.AllConflicts(), func(*catalogv1.Conflict) bool { return true }))
 		gauge(ch, descExisting, float64(a.history.Existing.Images.Load()))

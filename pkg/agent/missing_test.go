@@ -38,7 +38,7 @@ func testMissing(t *testing.T) {
 		t.Helper()
 		want := "create " + repos + " in " + g.url
 		waitFor(t, want, func() error {
-			gd.keeper.SearchMissing(t.Context())
+			gd.missing.Search(t.Context())
 			told := map[string]string{"why": hq.why("app/c:1", "s1").GetMend(),
 				"tree": hq.overview.Tree("hq/gd").GetGroups()[0].GetMembers()[0].GetTrouble().GetMend()}
 			for _, c := range append(gd.doctor.CheckRights(t.Context()), gd.doctor.CheckMissing(t.Context())...) {
@@ -61,7 +61,7 @@ func testMissing(t *testing.T) {
 	create("app/b", "fanout/marker")
 	says("repository app/c")
 	create("app/c")
-	gd.keeper.SearchMissing(t.Context())
+	gd.missing.Search(t.Context())
 	for _, ref := range refs {
 		gd.shows(ref, digests[ref])
 	}

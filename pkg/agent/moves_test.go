@@ -118,7 +118,7 @@ func testStagedAfterATakeover(t *testing.T) {
 	})
 	fix := hq.push("prod/api:fix")
 	waitFor(t, "the hotfix is published", func() error {
-		if raw, _ := hq.Record(at("prod/api:fix")); raw == nil {
+		if raw, _ := hq.desired.Record(at("prod/api:fix")); raw == nil {
 			return errors.New("there is no record")
 		}
 		return nil

@@ -29,12 +29,12 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 		return sends
 	})
 	digest := (&live{Agent: hq.Agent, t: t, reg: strings.TrimPrefix(direct, "http://")}).push(ref)
-	until(t, "the delivery has begun", func() bool { return gd.Progress.Get(at(ref)) != nil })
+	until(t, "the delivery has begun", func() bool { return gd.refs.Pending(at(ref)) != nil })
 	hq.stop()
 	g.refuses(nil)
 	var next time.Time
 	waitFor(t, "the next attempt is some seconds away", func() error {
-		p := gd.Progress.Get(at(ref))
+		p := gd.refs.Pending(at(ref))
 		if next = p.GetNextAttempt().AsTime(); p.GetAttempts() < 6 || time.Until(next) < 5*time.Second {
 			return fmt.Errorf("it reports %v", p)
 		}

@@ -91,19 +91,19 @@ func testTreeRateOfNothing(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.push("app/web:1")
 	waitFor(t, "content arrives", func() error {
-		if gd.source.Fetcher.Rate() == 0 {
+		if gd.sites.Fetcher.Rate() == 0 {
 			return errors.New("the rate is 0")
 		}
 		return nil
 	})
 	gd.state("app/web:1", "")
 	waitFor(t, "no transfer is active", func() error {
-		if n := len(gd.source.Fetcher.Active()); n > 0 {
+		if n := len(gd.sites.Fetcher.Active()); n > 0 {
 			return fmt.Errorf("%d are", n)
 		}
 		return nil
 	})
-	mean := gd.source.Fetcher.Rate()
+	mean := gd.sites.Fetcher.Rate()
 	if h := gd.health(nil, 1, false); mean == 0 || h.GetRate() != 0 {
 		t.Errorf("the mean is %d, and the rate %d", mean, h.GetRate())
 	}
@@ -185,12 +185,12 @@ func testWhereSinceIsNotBeforeThePush(t *testing.T) {
 	ref := at("app/web:1")
 	hq.push(ref.String())
 	waitFor(t, "it is published", func() error {
-		if raw, _ := hq.Record(ref); raw == nil {
+		if raw, _ := hq.desired.Record(ref); raw == nil {
 			return errors.New("it is not")
 		}
 		return nil
 	})
-	raw, _ := hq.Record(ref)
+	raw, _ := hq.desired.Record(ref)
 	pushed := raw.GetPublishedAt().AsTime()
 	for heard, want := range map[*timestamppb.Timestamp]time.Time{
 		timestamppb.New(pushed.Add(-time.Hour)): pushed, timestamppb.New(pushed.Add(time.Hour)): pushed.Add(time.Hour),

@@ -11,8 +11,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -44,7 +44,7 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	pushed("cache/app", img)
 	gd.state("cache/app:1", "failed", "proxy cache")
 	for _, l := range []*live{hq, gd} {
-		if err := keeper.NewSweeper(l.keeper).Sweep(t.Context(), true); err != nil {
+		if err := sweep.New(l.sweeper.Deps).Sweep(t.Context(), true); err != nil {
 			t.Errorf("%s: %v", l.Config.Group, err)
 		}
 	}

@@ -30,7 +30,7 @@ func testVulnerableImageIsReplaced(t *testing.T) {
 	if w := h.hq.why(ref, "s1"); w.GetState() != "delivered" {
 		t.Errorf("why reports %v", w)
 	}
-	_, rec := h.hq.Record(at(ref))
+	_, rec := h.hq.desired.Record(at(ref))
 	if _, err := h.hq.publisher.Unpublish(t.Context(), at(ref), rec, "", "user/li"); err != nil {
 		t.Fatal(err)
 	}

@@ -74,7 +74,7 @@ func (a *Agent) Alive(ctx context.Context) error {
 	a.checks() // needs the locks of all parts
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return a.Env.Dial(ctx, "unix", a.Config.Fabric.Socket)
+			return a.env.Dial(ctx, "unix", a.Config.Fabric.Socket)
 		}))
 	if err != nil {
 		return err
@@ -115,10 +115,10 @@ func (a *Agent) checks() map[string]string {
 	}
 	check("raft", roster.Root != "", noRoot)
 	if a.Node.Removed() {
-		checks["raft"] = a.RemovedReason()
+		checks["raft"] = a.member.RemovedReason()
 	}
 	if err := a.Node.DiskTrouble(); err != nil {
-		checks["raft"] = "the raft log can't be written: " + a.Summarize(err)
+		checks["raft"] = "the raft log can't be written: " + a.explainer.Summarize(err)
 	}
 	check("catalog", a.Node.Catalog().Position().GetEpoch() != "", "no catalog was received yet")
 	if checks["catalog"] == "ok" {
@@ -127,11 +127,11 @@ func (a *Agent) checks() map[string]string {
 	if a.Registry != nil {
 		checks["registry"] = "ok"
 		if regErr != nil {
-			checks["registry"] = a.Summarize(regErr)
+			checks["registry"] = a.explainer.Summarize(regErr)
 		}
 		why := "the first sweep of the registry is not complete"
 		if sweepErr != nil {
-			why += ": " + a.Summarize(sweepErr)
+			why += ": " + a.explainer.Summarize(sweepErr)
 		}
 		check("sweep", swept, why)
 	}

@@ -39,7 +39,7 @@ func testPreflightAsksTheSites(t *testing.T) {
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
 	hq.push("app/web:1")
 	sz.state("app/web:1", "")
-	raw, rec := hq.Record(at("app/web:1"))
+	raw, rec := hq.desired.Record(at("app/web:1"))
 	waitFor(t, "all sites have reported to headquarters", func() error {
 		sites := hq.overview.Where(at("app/web:1"), raw).GetSites()
 		for _, s := range sites {
@@ -130,9 +130,8 @@ func testReadyCertificateEnded(t *testing.T) {
 	}
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
 	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
-	site := local.New(hq.Config, "test", hq.Logger, nil)
-	site.Node, site.Identity = hq.Node, src
-	says := func() string { return join(site, Options{}).checks()["certificate"] }
+	secured := &Agent{Config: hq.Config, Identity: src, Node: hq.Node, Checks: local.NewChecks()}
+	says := func() string { return secured.checks()["certificate"] }
 	if got := says(); time.Now().Before(src.NotAfter()) && got != "ok" {
 		t.Errorf("while it is good: %q", got)
 	}

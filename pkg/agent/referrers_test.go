@@ -63,7 +63,7 @@ func testBadReferrer(t *testing.T) {
 	reported := func(digest string) {
 		t.Helper()
 		waitFor(t, "the signature that is left out is reported", func() error {
-			p := hq.publisher.Unpublished.Get(at(repo + ":1"))
+			p := hq.refs.Unpublished(at(repo + ":1"))
 			if !p.GetReferrers() || !strings.Contains(p.GetReason(), digest) || p.GetTrouble().GetCause() != "referrers-left-out" {
 				return fmt.Errorf("unpublished: %v", p)
 			}
@@ -184,7 +184,7 @@ func testFindReferrersRoom(t *testing.T) {
 		hq.refer(repo, img, layer{fmt.Appendf(nil, "bad %d", i), 1})
 	}
 	slices.Sort(good)
-	_, closure, err := hq.source.ReadClosure(t.Context(), repo, img.GetDigest())
+	_, closure, err := hq.content.ReadClosure(t.Context(), repo, img.GetDigest())
 	if err != nil {
 		t.Fatal(err)
 	}

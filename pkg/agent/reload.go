@@ -6,21 +6,21 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // Reload applies new rate limits, and reads the certificates again. All other changes need a restart: if there are
 // any, or if the configuration has faults, Reload changes nothing and returns an error.
 func (a *Agent) Reload(cfg *config.Config) error {
-	if err := local.RefuseFaults(cfg); err != nil {
+	if err := setup.RefuseFaults(cfg); err != nil {
 		return err
 	}
-	if a.NeedsRestart(cfg) {
+	if setup.NeedsRestart(a.Config, cfg) {
 		return fmt.Errorf("the configuration changed in more than limits.download and limits.upload; restart the " +
 			"agent to apply that")
 	}
-	cert, err := local.LoadHTTPCert(cfg)
+	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
 		return err
 	}
@@ -31,7 +31,7 @@ func (a *Agent) Reload(cfg *config.Config) error {
 	}
 	a.httpCert.Store(cert)
 	a.setLimits(cfg.Limits)
-	a.NoteFaults(cfg)
+	a.faults.SetConfig(setup.Faults(cfg))
 	a.reloaded.Set()
 	a.Logger.Info("reloaded", "download", int64(cfg.Limits.Download), "upload", int64(cfg.Limits.Upload))
 	return nil

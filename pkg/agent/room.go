@@ -15,9 +15,9 @@ func (a *Agent) putResources(h *treev1.SiteHealth) {
 	a.disks.Mu.Lock()
 	defer a.disks.Mu.Unlock()
 	if now := time.Now(); now.Sub(a.disks.Checked) >= local.DiskInterval {
-		a.disks.Checked, a.disks.Spool, a.disks.Content = now, local.DiskOf(a.Env, a.Config.DataDir), nil
+		a.disks.Checked, a.disks.Spool, a.disks.Content = now, local.DiskOf(a.env, a.Config.DataDir), nil
 		if a.Embedded != nil {
-			a.disks.Content = local.DiskOf(a.Env, a.Config.Registry.Data)
+			a.disks.Content = local.DiskOf(a.env, a.Config.Registry.Data)
 		}
 	}
 	h.Disk, h.RegistryDisk = a.disks.Spool, a.disks.Content

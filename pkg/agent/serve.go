@@ -33,7 +33,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -59,13 +59,13 @@ type listeners struct{ fabric, socket, http net.Listener }
 func (a *Agent) listen() (listeners, error) {
 	var l listeners
 	var err error
-	if l.fabric, err = a.Env.Listen("tcp", a.Config.Fabric.Listen); err != nil {
+	if l.fabric, err = a.env.Listen("tcp", a.Config.Fabric.Listen); err != nil {
 		return l, fmt.Errorf("fabric.listen: %w", err)
 	}
-	if l.http, err = a.Env.Listen("tcp", a.Config.HTTP.Listen); err != nil {
+	if l.http, err = a.env.Listen("tcp", a.Config.HTTP.Listen); err != nil {
 		return l, errors.Join(fmt.Errorf("http.listen: %w", err), l.fabric.Close())
 	}
-	if l.socket, err = listenSocket(a.Env, a.Config.Fabric); err != nil {
+	if l.socket, err = listenSocket(a.env, a.Config.Fabric); err != nil {
 		return l, errors.Join(fmt.Errorf("fabric.socket: %w", err), l.fabric.Close(), l.http.Close())
 	}
 	return l, nil
@@ -90,7 +90,7 @@ func listenSocket(e *env.Env, f config.Fabric) (net.Listener, error) {
 	if _, isFile := l.(*net.UnixListener); !isFile {
 		return l, nil
 	}
-	if err := local.ProtectSocket(f); err != nil {
+	if err := setup.ProtectSocket(f); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
@@ -131,7 +131,7 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), others...), nil), maxHandshakes)))
 	}
 	a.serveGRPC(ctx, g, liveness.Listener(l.fabric), fabric, guard.Fabric)
-	a.serveGRPC(ctx, g, local.SocketUsers{Listener: l.socket}, transfer.ServerOptions(), guard.Socket)
+	a.serveGRPC(ctx, g, setup.SocketUsers{Listener: l.socket}, transfer.ServerOptions(), guard.Socket)
 
 	mux := http.NewServeMux()
 	for pattern, handler := range a.routes() {

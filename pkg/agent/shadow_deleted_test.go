@@ -71,7 +71,7 @@ func TestNewestPushIsGone(t *testing.T) {
 				m.notice(t.Context(), registry.Event{Action: registry.ActionDelete, Repository: "app/oops", Digest: digest})
 			}
 			waitFor(t, "the deletion is listed or not", func() error {
-				rec, _ := m.Record(at("app/oops:leak"))
+				rec, _ := m.desired.Record(at("app/oops:leak"))
 				listed := m.Node.Catalog().Deletion(at("app/oops:leak"), m.cfg.Site) != nil || catalog.Tombstone(rec)
 				if listed != tt.isDeletion {
 					return fmt.Errorf("listed: %t", listed)

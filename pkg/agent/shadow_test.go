@@ -78,7 +78,7 @@ func testShadow(t *testing.T) {
 		t.Helper()
 		waitFor(t, ref+" is at both", func() error {
 			rec, _ := gd.Node.Catalog().Get(at(ref))
-			if p := gd.Progress.Get(at(ref)); rec.GetTarget().GetDigest() != digest || p != nil || b.Tag(at(ref).Repository, at(ref).Tag) != digest {
+			if p := gd.refs.Pending(at(ref)); rec.GetTarget().GetDigest() != digest || p != nil || b.Tag(at(ref).Repository, at(ref).Tag) != digest {
 				return fmt.Errorf("the catalog has %v, and the site reports %v", rec, p)
 			}
 			return nil
@@ -109,11 +109,11 @@ func testShadow(t *testing.T) {
 		if !undo {
 			req.Sites, req.Repositories = []string{gd.Config.Site}, []string{"app/**"}
 		}
-		if err := hq.keeper.TakeOver(t.Context(), req, "ann"); err != nil {
+		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		waitFor(t, "the site knows", func() error {
-			if got := gd.Shadow().GetTakenOver(); slices.Contains(got, "to-gd") == undo {
+			if got := gd.desired.Shadow().GetTakenOver(); slices.Contains(got, "to-gd") == undo {
 				return fmt.Errorf("it has %q", got)
 			}
 			return nil
@@ -156,7 +156,7 @@ func testShadowOtherNames(t *testing.T) {
 	shows := func(tag, digest string) {
 		t.Helper()
 		waitFor(t, tag+" is in the city", func() error {
-			if p := sz.Progress.Get(at("app/web:" + tag)); p != nil || b.Tag("hq/web", tag) != digest || c.Tag("city/web", tag) != digest {
+			if p := sz.refs.Pending(at("app/web:" + tag)); p != nil || b.Tag("hq/web", tag) != digest || c.Tag("city/web", tag) != digest {
 				return fmt.Errorf("the province has %q, the city %q, and reports %v", b.Tag("hq/web", tag), c.Tag("city/web", tag), p)
 			}
 			return nil
@@ -172,7 +172,7 @@ func testShadowOtherNames(t *testing.T) {
 	b.HoldReplication(true)
 	second := hq.push("app/web:2")
 	sz.state("app/web:2", "accepted", "would deliver "+second)
-	if err := hq.keeper.TakeOver(t.Context(), &adminv1.TakeOverRequest{Rule: "to-sz@b", Sites: []string{sz.Config.Site}, Repositories: []string{"app/**"}}, "ann"); err != nil {
+	if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), &adminv1.TakeOverRequest{Rule: "to-sz@b", Sites: []string{sz.Config.Site}, Repositories: []string{"app/**"}}); err != nil {
 		t.Fatal(err)
 	}
 	shows("2", second)
@@ -209,7 +209,7 @@ func testShadowEnds(t *testing.T) {
 	direct.request("DELETE", "/v2/app/api/manifests/"+gone, "", nil) // a backup lacks the manifest, too
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
 		waitFor(t, ref+" is reported", func() error {
-			if p := m.Progress.Get(at(ref)); p.GetState() != "accepted" {
+			if p := m.refs.Pending(at(ref)); p.GetState() != "accepted" {
 				return fmt.Errorf("%v", p)
 			}
 			return target(ref, digest)()
@@ -220,7 +220,7 @@ func testShadowEnds(t *testing.T) {
 	m.start()
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
 		waitFor(t, ref+" is as in the catalog", func() error {
-			if shown, err := m.Observe(context.Background(), at(ref)); err != nil || shown != digest {
+			if shown, err := m.registry.Observe(context.Background(), at(ref)); err != nil || shown != digest {
 				return errors.Join(fmt.Errorf("the registry shows %s", shown), err)
 			}
 			return target(ref, digest)()

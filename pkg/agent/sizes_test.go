@@ -90,7 +90,7 @@ func testWrongSizeIsNotPublished(t *testing.T) {
 	known, fresh := bytes.Repeat([]byte("known "), 100), bytes.Repeat([]byte("fresh "), 200)
 	good := hq.putArtifact("app/a", "good", nil, right(known))
 	waitFor(t, "the good one is published", func() error {
-		if _, rec := hq.Record(at("app/a:good")); rec.GetTarget().GetDigest() != good.GetDigest() {
+		if _, rec := hq.desired.Record(at("app/a:good")); rec.GetTarget().GetDigest() != good.GetDigest() {
 			return fmt.Errorf("the record is %v", rec)
 		}
 		return nil
@@ -103,7 +103,7 @@ func testWrongSizeIsNotPublished(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", tag, err, want)
 		}
-		if trouble := hq.Explain(at("app/a:"+tag), err); trouble.GetCause() != "content-invalid" ||
+		if trouble := hq.explainer.Explain(at("app/a:"+tag), err); trouble.GetCause() != "content-invalid" ||
 			!strings.Contains(trouble.GetSummary(), want) {
 			t.Errorf("%s: %v", tag, trouble)
 		}

@@ -53,7 +53,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 	}
 	hq.shows("prod/web:1", one)
 	waitFor(t, "headquarters reports all sites", func() error {
-		raw, _ := hq.Record(at("prod/web:1"))
+		raw, _ := hq.desired.Record(at("prod/web:1"))
 		sites := hq.overview.Where(at("prod/web:1"), raw).GetSites()
 		for _, s := range sites {
 			if want := map[bool]string{true: "", false: one}[s.GetGroup() == "hq"]; s.GetHeld() != want {
@@ -119,7 +119,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 	}
 	// A sweep keeps the holds, since they are still needed.
-	if err := city.keeper.ReleaseHolds(context.Background()); err != nil {
+	if err := city.sweeper.ReleaseHolds(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	city.holdsContent("prod/web:1", one)
@@ -155,7 +155,7 @@ func testStagedWaitsQuietly(t *testing.T) {
 	hq.observe("r1", "hq", catalog.ObservedStaged)
 	waitFor(t, "the other tag fails several times", func() error {
 		hq.retryFailed(hq, "prod/b:1")
-		if n := hq.Progress.Get(at("prod/b:1")).GetAttempts(); n < 5 {
+		if n := hq.refs.Pending(at("prod/b:1")).GetAttempts(); n < 5 {
 			return fmt.Errorf("%d times", n)
 		}
 		return nil
@@ -216,7 +216,7 @@ func testRollbackAtTheSiteThatPushed(t *testing.T) {
 	one, two := hq.push("app/web:1"), hq.push("app/web:2")
 	waitFor(t, "both are published", func() error {
 		for _, ref := range []string{"app/web:1", "app/web:2"} {
-			if _, rec := hq.Record(at(ref)); rec == nil {
+			if _, rec := hq.desired.Record(at(ref)); rec == nil {
 				return fmt.Errorf("%s is not", ref)
 			}
 		}
@@ -262,7 +262,7 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 	gdReg.mu.Unlock()
 	waitFor(t, "the site waits for an hour", func() error {
 		gd.Queue.Hurry()
-		all, _ := gd.Progress.Snapshot()
+		all, _ := gd.refs.AllPending()
 		if p := all["prod/web:1"]; p.GetNextAttempt() == nil || time.Until(p.GetNextAttempt().AsTime()) < 30*time.Minute {
 			return fmt.Errorf("it is reported as %v", p)
 		}
@@ -291,7 +291,7 @@ func testPushUnderRollout(t *testing.T) {
 	two := hq.push("prod/web:1")
 	hq.state("prod/web:1", "held", "under rollout r1")
 	waitFor(t, "the push is reported as one", func() error {
-		all, _ := hq.Progress.Snapshot()
+		all, _ := hq.refs.AllPending()
 		if p := all["prod/web:1"]; !p.GetPushed() {
 			return fmt.Errorf("it is reported as %v", p)
 		}
@@ -300,7 +300,7 @@ func testPushUnderRollout(t *testing.T) {
 	gdReg.refuses(nil)
 	hq.steer("r1", "abort")
 	waitFor(t, "the push is published", func() error {
-		if _, rec := hq.Record(at("prod/web:1")); rec.GetTarget().GetDigest() != two {
+		if _, rec := hq.desired.Record(at("prod/web:1")); rec.GetTarget().GetDigest() != two {
 			return fmt.Errorf("the record shows %s, want %s", rec.GetTarget().GetDigest(), two)
 		}
 		return nil

@@ -21,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -135,7 +134,7 @@ var keyName = regexp.MustCompile(`(Key|Keys|Prefix)$`)
 func TestSurface_Stored(t *testing.T) {
 	now := surface.Items{}
 	for name, doc := range map[string]any{
-		"ref": store.RefState{}, "value " + local.MarkerKey: history.Counts{}, "value " + history.DistrustKey: history.Distrust{}, "value " + audit.ScrubKey: audit.ScrubState{},
+		"ref": store.RefState{}, "value " + history.MarkerKey: history.Counts{}, "value " + history.DistrustKey: history.Distrust{}, "value " + audit.ScrubKey: audit.ScrubState{},
 		"value " + history.BaselinePrefix: history.BaselineEntry{}, "value " + deliver.UploadKeys: deliver.UploadSession{},
 	} {
 		for key, promises := range surface.JSON(name, reflect.TypeOf(doc)) {

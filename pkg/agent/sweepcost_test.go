@@ -14,8 +14,7 @@ import (
 
 	memory "github.com/google/go-containerregistry/pkg/registry"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -63,7 +62,7 @@ func (c *counting) reset() {
 
 func (c *counting) count(r *http.Response) {
 	path := r.Request.URL.Path
-	if path == "/v2/" || strings.Contains(path, local.MarkerRepository) {
+	if path == "/v2/" || strings.Contains(path, registry.MarkerRepository) {
 		return
 	}
 	c.mu.Lock()
@@ -142,8 +141,8 @@ func startSweeping(t testing.TB, registry, existing string) *Agent {
 	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\nfabric: {listen: %q, socket: %s}\nhttp: {listen: %q}\nregistry: %s\n"+
 		"publish: {existing: %s}\nsweep: {interval: 24h}\n", t.TempDir(), raft, raft, freeAddr(t), socket(t), freeAddr(t), registry, existing)
 	a := newAgent(t, parseConfig(t, text))
-	a.keeper.Sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps
-	a.keeper.Sweeper.Changes.RereadEvery = math.MaxUint32 // and another one what is read once a day
+	a.sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps
+	a.sweeper.Changes.RereadEvery = math.MaxUint32 // and another one what is read once a day
 	run(t, a)
 	return a
 }
@@ -164,13 +163,13 @@ func waitIdle(t testing.TB, a *Agent, refs int) {
 	until(t, "all refs are published", func() bool { return a.Node.Catalog().Len() == refs && len(states(t, a)) == refs && a.Queue.Idle() })
 	// Its own records cause more work.
 	seen := a.Node.Catalog().Position().GetRevision()
-	until(t, "all records are processed", func() bool { _, revision := a.Progress.Snapshot(); return revision == seen && a.Queue.Idle() })
+	until(t, "all records are processed", func() bool { _, revision := a.refs.AllPending(); return revision == seen && a.Queue.Idle() })
 }
 
 func (c *counting) sweep(t testing.TB, a *Agent, urgent bool) {
 	t.Helper()
 	c.reset()
-	if err := a.keeper.Sweeper.Sweep(t.Context(), urgent); err != nil {
+	if err := a.sweeper.Sweep(t.Context(), urgent); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the sweep's work is done", a.Queue.Idle)
@@ -259,7 +258,7 @@ func testSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 	waitIdle(t, a, refs)
 	c.sweep(t, a, false)
 	asked := map[string]int{}
-	for n := range keeper.ReferrersEvery {
+	for n := range sweep.ReferrersEvery {
 		c.sweep(t, a, false)
 		if c.read > 0 {
 			t.Errorf("sweep %d read %d manifests", n, c.read)
@@ -281,7 +280,7 @@ func testSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 		}
 		probes += asked[digest] - 1
 	}
-	if probes > keeper.ReferrersEvery {
+	if probes > sweep.ReferrersEvery {
 		t.Errorf("%d questions besides one for each subject and a probe for each sweep", probes)
 	}
 	c.sweep(t, a, true)

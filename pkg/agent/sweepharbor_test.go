@@ -10,8 +10,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -51,12 +50,12 @@ func putImage(h *harbortest.Harbor, repo, tag string, n int) string {
 func (s *sweptHarbor) sweep(t testing.TB, urgent bool) (requests []string) {
 	t.Helper()
 	s.Requests()
-	if err := s.agent.keeper.Sweeper.Sweep(t.Context(), urgent); err != nil {
+	if err := s.agent.sweeper.Sweep(t.Context(), urgent); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the sweep's work is done", s.agent.Queue.Idle)
 	for _, r := range s.Requests() {
-		if r.Path != "/v2/" && !strings.HasSuffix(r.Path, "/projects/"+path.Dir(local.MarkerRepository)) && !strings.Contains(r.Path, local.MarkerRepository) {
+		if r.Path != "/v2/" && !strings.HasSuffix(r.Path, "/projects/"+path.Dir(registry.MarkerRepository)) && !strings.Contains(r.Path, registry.MarkerRepository) {
 			requests = append(requests, r.Path)
 		}
 	}
@@ -104,7 +103,7 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 			}
 			s.SetTag("team2/app2", "v9", "")
 			bound("a deleted tag", c.one)
-			if s.agent.Progress.Get(catalog.Ref{Repository: "team2/app2", Tag: "v9"}) == nil {
+			if s.agent.refs.Pending(catalog.Ref{Repository: "team2/app2", Tag: "v9"}) == nil {
 				t.Error("a deleted tag is not reported")
 			}
 			s.SetProject("later", harbortest.Project{})
@@ -121,14 +120,14 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 				rec, _ := s.agent.Node.Catalog().Get(catalog.Ref{Repository: "team0/app0", Tag: "v5"})
 				return len(rec.GetReferrers())
 			}
-			for range keeper.ReferrersEvery {
+			for range sweep.ReferrersEvery {
 				s.sweep(t, false)
 			}
 			if n := referrers(); n != 1 {
 				t.Errorf("%d signatures were published", n)
 			}
 			s.sweep(t, false) // the record has changed, so the ref is checked once more
-			for range keeper.ReferrersEvery {
+			for range sweep.ReferrersEvery {
 				s.sweep(t, false)
 			}
 			bound("nothing new after all changes", c.idle+5) // the deleted tag is asked for again
@@ -159,10 +158,10 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 		site := sites[group]
 		<-site.Checks.FirstSweep()
 		until(t, group+" has compared all images", func() bool {
-			pending, revision := site.Progress.Snapshot()
+			pending, revision := site.refs.AllPending()
 			return hq.Node.Catalog().Len() == images && revision == hq.Node.Catalog().Position().GetRevision() && len(pending) == 0 && site.Queue.Idle()
 		})
-		sweeper := site.keeper.Sweeper
+		sweeper := site.sweeper
 		sweeper.Spread, sweeper.Changes.RereadEvery = time.Microsecond, math.MaxUint32 // as in startSweeping
 		s := &sweptHarbor{harbors[group], site.Agent}
 		s.sweep(t, true)
@@ -173,7 +172,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 
 	lost := harbors["hq/gd"].Tag("team/app0", "v7")
 	harbors["hq/gd"].SetTag("team/app0", "v7", "")
-	if err := gd.keeper.Sweeper.Sweep(t.Context(), false); err != nil {
+	if err := gd.sweeper.Sweep(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
 	gd.state("team/app0:v7", "accepted", "would deliver "+lost)
@@ -211,7 +210,7 @@ func TestSweepInShadowMode_Differences(t *testing.T) {
 			const mode = "mode: shadow\nsweep: {interval: 200ms}\n"
 			gd := runTreeWith(t, gates, map[string]string{"hq": mode + "publish: {existing: publish}\n", "hq/gd": mode}, "hq", "hq/gd")["hq/gd"]
 			until(t, "all differences are known", func() bool {
-				pending, _ := gd.Progress.Snapshot()
+				pending, _ := gd.refs.AllPending()
 				n := 0
 				for _, p := range pending {
 					if p.GetState() == "accepted" {
@@ -229,7 +228,7 @@ func TestSweepInShadowMode_Differences(t *testing.T) {
 			})
 			harbors["hq/gd"].SetTag("team/app", "v2", putImage(harbors["hq/gd"], "team/app", "v1", 1))
 			waitFor(t, "both tags are judged again", func() error {
-				one, two := gd.Progress.Get(at("team/app:v1")), gd.Progress.Get(at("team/app:v2"))
+				one, two := gd.refs.Pending(at("team/app:v1")), gd.refs.Pending(at("team/app:v2"))
 				if one != nil || two.GetDigest() != harbors["hq"].Tag("team/app", "v1") {
 					return fmt.Errorf("%v, %v", one, two)
 				}

@@ -54,7 +54,7 @@ func testSignedRecords(t *testing.T) {
 	tree["hq/gd"].shows("team/app:1", digest)
 	sz := tree["hq/gd/sz"]
 	waitFor(t, "the city says why it waits", func() error {
-		all, _ := sz.Progress.Snapshot()
+		all, _ := sz.refs.AllPending()
 		if c := all["team/app:1"].GetTrouble().GetCause(); c != "record-unsigned" {
 			return fmt.Errorf("it says %v", all)
 		}

@@ -18,18 +18,19 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // raw is the content of a manifest.
@@ -47,7 +48,7 @@ func (l *live) pushBroken(ref string) string {
 		l.t.Fatal(err)
 	}
 	blob := []byte("{}")
-	if _, err := l.Registry.PushBlob(context.Background(), at(ref).Repository, registry.DigestOf(blob), history.InMemory(blob)); err != nil {
+	if _, err := l.Registry.PushBlob(context.Background(), at(ref).Repository, registry.DigestOf(blob), local.InMemory(blob)); err != nil {
 		l.t.Fatal(err)
 	}
 	layer := fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":7}`, registry.DigestOf(blob))
@@ -112,7 +113,7 @@ func testUnpublished(t *testing.T) {
 		t.Fatal(err)
 	}
 	at := slices.IndexFunc(w.GetSites(), func(s *adminv1.SiteRef) bool { return s.GetSite() == "s0" })
-	if s := w.GetSites()[at]; s.GetState() != publish.StateUnpublished || s.GetDigest() != pushed ||
+	if s := w.GetSites()[at]; s.GetState() != refs.Unpublished || s.GetDigest() != pushed ||
 		s.GetWant() != old || s.GetAttempts() == 0 || s.GetNextAttempt() == nil || w.GetDigest() != old {
 		t.Errorf("where at headquarters: %v", w)
 	}
@@ -209,7 +210,7 @@ func testUnpublishedNew(t *testing.T) {
 	says("where", where, "app/new:1 is not in the catalog: s0 shows "+digests.Short(pushed), "is not published", "next attempt at", "what to do")
 	waitFor(t, "it is listed at its site", func() error {
 		if p := hq.admin.PendingAt("s0"); len(p.GetRefs()) != 1 ||
-			p.GetRefs()[0].GetAt().GetState() != publish.StateUnpublished ||
+			p.GetRefs()[0].GetAt().GetState() != refs.Unpublished ||
 			p.GetRefs()[0].GetAt().GetDigest() != pushed {
 			return fmt.Errorf("%v", p)
 		}
@@ -253,7 +254,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	// The agent can't read one repository, so newer pushes to it are unknown.
 	g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/app/other/") })
 	// A failed attempt to publish its referrers must not hide that.
-	hq.publisher.Unpublished.Begin(at("app/other:1"), publish.Push{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
+	hq.refs.BeginPublish(at("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
 	hq.Queue.Add(work.Key{Repository: "app/other", Tag: "1"})
 	waitFor(t, "where reports the repository as unknown", func() error {
 		w, err := hq.whereIs("app/other:1")
@@ -284,13 +285,13 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	shut.Store(true)
 	// The registry may refuse the password while new referrers are published. The push must be named all
 	// the same.
-	hq.publisher.Unpublished.Begin(at("app/web:1"), publish.Push{Digest: web, Referrers: true})
+	hq.refs.BeginPublish(at("app/web:1"), refs.Change{Digest: web, Referrers: true})
 	digest := "sha256:" + strings.Repeat("a", 64)
-	hq.history.Pushes.Add("app/web:1", digest, "", time.Now()) // like its notification
+	hq.refs.NotePush(at("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
 	hq.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
 	waitFor(t, "where names the push", func() error {
 		w, err := hq.whereIs("app/web:1")
-		if err != nil || w.GetSites()[0].GetState() != publish.StateUnpublished ||
+		if err != nil || w.GetSites()[0].GetState() != refs.Unpublished ||
 			w.GetSites()[0].GetDigest() != digest || w.GetSites()[0].GetTrouble().GetCause() == "" {
 			return fmt.Errorf("%v, %v", w, err)
 		}
@@ -307,7 +308,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 		t.Errorf("why: %v", why)
 	}
 	shut.Store(false)
-	hq.keeper.RecheckRegistry.Set()
+	hq.monitor.Recheck.Set()
 	waitFor(t, "the ref is delivered", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if err != nil || w.GetSites()[0].GetState() != "delivered" ||
@@ -336,7 +337,7 @@ func testUnpublishedExcluded(t *testing.T) {
 func (l *live) hides(ref string) error {
 	l.t.Helper()
 	shown := l.shown(ref)
-	_, rec := l.Record(at(ref))
+	_, rec := l.desired.Record(at(ref))
 	if shown == catalog.TagDigest(rec) {
 		return fmt.Errorf("the registry does not differ from the catalog: %q", shown)
 	}
@@ -380,7 +381,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 		t.Helper()
 		digest := hq.push(ref)
 		waitFor(t, ref+" is published", func() error {
-			if _, rec := hq.Record(at(ref)); rec.GetTarget().GetDigest() != digest {
+			if _, rec := hq.desired.Record(at(ref)); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("%v", rec)
 			}
 			return nil
@@ -425,16 +426,16 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	// processes the tag meanwhile.
 	ref := at("app/going:1")
 	published(ref.String())
-	k := work.Key{Repository: ref.Repository, Tag: ref.Tag}
+	k := work.KeyOf(ref)
 	if err := hq.Queue.Take(t.Context(), k); err != nil {
 		t.Fatal(err)
 	}
 	defer hq.Queue.Done(k, 0)
-	_, rec := hq.Record(ref)
-	if err := hq.publisher.AttemptPublish(ref, rec, "", func() (bool, error) { return hq.keeper.PublishDeletion(t.Context(), ref, rec, time.Now()) }); err != nil {
+	_, rec := hq.desired.Record(ref)
+	if err := hq.publisher.PublishDeletion(t.Context(), rec, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	if p := hq.publisher.Unpublished.Get(ref); p == nil || p.GetDigest() != "" {
+	if p := hq.refs.Unpublished(ref); p == nil || p.GetDigest() != "" {
 		t.Errorf("a deletion that waits: %v", p)
 	}
 }

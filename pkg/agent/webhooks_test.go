@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -27,9 +28,11 @@ import (
 func TestWebhooksRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
-		a := join(local.New(&config.Config{}, "test", slog.New(slog.NewTextHandler(&log, nil)), nil), Options{})
-		a.publisher.WebhookSecret = "Bearer right"
+		cfg, logger := &config.Config{}, slog.New(slog.NewTextHandler(&log, nil))
+		a := &Agent{Config: cfg, Counts: metrics.New(), Names: &naming.Names{}, webhookSecret: "Bearer right"}
+		a.publisher = &publish.Publisher{Deps: publish.Deps{Config: cfg, Counts: a.Counts, Logger: logger}}
 		a.publisher.Webhooks.Stored = time.Now()
+		a.doctor = &diagnose.Doctor{Config: cfg, Notifications: &a.publisher.Webhooks, PolledAt: a.publisher.PolledAt}
 		post := func(secret, body string, want int) {
 			t.Helper()
 			r := httptest.NewRequest(http.MethodPost, "/hooks/distribution", strings.NewReader(body))

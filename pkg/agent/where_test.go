@@ -18,12 +18,12 @@ func testWhereOnlyWhatWasReported(t *testing.T) {
 	ref := at("app/web:1")
 	pushed := hq.push(ref.String())
 	waitFor(t, "it is published", func() error {
-		if raw, _ := hq.Record(ref); raw == nil {
+		if raw, _ := hq.desired.Record(ref); raw == nil {
 			return errors.New("it is not")
 		}
 		return nil
 	})
-	raw, _ := hq.Record(ref)
+	raw, _ := hq.desired.Record(ref)
 	now := hq.Node.Catalog().Position()
 	for _, c := range []struct {
 		name       string

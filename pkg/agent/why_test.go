@@ -23,7 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
@@ -81,7 +81,7 @@ func (l *live) why(ref, site string) *adminv1.WhyResponse {
 func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 	l.t.Helper()
 	waitFor(l.t, ref+" is published", func() error {
-		if w = l.why(ref, site); w.GetHops()[0].GetState() == publish.StateUnpublished {
+		if w = l.why(ref, site); w.GetHops()[0].GetState() == refs.Unpublished {
 			return fmt.Errorf("%v", w.GetHops()[0])
 		}
 		return nil
@@ -202,7 +202,7 @@ func testWhyRegistryHangs(t *testing.T) {
 	gd.state("app/web:1", "waiting")
 	var text string
 	waitFor(t, "why reports it", func() error {
-		gd.keeper.SetRegistryError(fmt.Errorf("ping registry: %w", context.DeadlineExceeded)) // as the check of the registry does some seconds later
+		gd.monitor.SetRegistryError(fmt.Errorf("ping registry: %w", context.DeadlineExceeded)) // as the check of the registry does some seconds later
 		if text = agenttest.WhyText(hq.whyPublished("app/web:1", "s1")); !strings.Contains(text, "cause: registry-silent") {
 			return errors.New(text)
 		}
@@ -232,7 +232,7 @@ func testWhyContentFirst(t *testing.T) {
 	hq.stage("prod/**")
 	hq.push("prod/web:1")
 	waitFor(t, "the answer names the promotion", func() error {
-		if raw, _ := hq.Record(at("prod/web:1")); raw == nil {
+		if raw, _ := hq.desired.Record(at("prod/web:1")); raw == nil {
 			return errors.New("it is not published yet")
 		}
 		w := hq.why("prod/web:1", "s1")

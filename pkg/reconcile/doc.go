@@ -1,5 +1,6 @@
 // Package reconcile decides what a site has to do. It compares the desired with the observed state and
-// returns verdicts and ordered steps. [Merge] is the three-way merge that decides on one ref at one site.
+// returns verdicts and ordered steps. [Merge] is the three-way merge for one ref at one site. [Decide] turns its
+// verdict into the next step, with what else is known of the ref.
 // [NewPlan] orders the uploads that make a ref match a record, so that it appears only when it is complete.
 //
 // The package is pure: no I/O, clock, goroutines or randomness. It neither executes nor stores anything:

@@ -62,9 +62,9 @@ func (s *Server) setAccess(
 				"this again; add {role: admin, users: [%s]}, or use --force", actor, actor)
 		}
 	}
-	s.Parts.WaitForLevel(ctx, catalog.AccessLevel) // else the change is refused with the reason
+	s.Parts.Node.WaitForLevel(ctx, catalog.AccessLevel) // else the change is refused with the reason
 	for tries := 0; ; tries++ {
-		_, err := s.Parts.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Parts.Node.Catalog().Access(), next)...)
+		_, err := s.Parts.Node.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Parts.Node.Catalog().Access(), next)...)
 		switch {
 		case errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)):
 			continue

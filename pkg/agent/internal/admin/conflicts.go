@@ -16,10 +16,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -42,7 +42,7 @@ func (s *Server) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (
 // conflictInfo describes a conflict, and what its ref shows now.
 func (p *Parts) conflictInfo(c *catalogv1.Conflict) *adminv1.ConflictInfo {
 	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
-	_, rec := p.Record(ref)
+	_, rec := p.Desired.Record(ref)
 	info := &adminv1.ConflictInfo{
 		Ref: ref.String(), NotedAt: c.GetNotedAt(), Reason: c.GetReason(),
 		Loser: &adminv1.ConflictSide{Digest: c.GetTarget().GetDigest(), Site: c.GetSite(),
@@ -97,7 +97,7 @@ func (s *Server) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
-	rec, losers := s.Parts.Project(raw), slices.Collect(snap.Conflicts(ref))
+	rec, losers := s.Parts.Desired.Project(raw), slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
@@ -130,7 +130,7 @@ func (s *Server) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.Parts.TracePublish(ctx, local.SpanSettle, ref, rec.GetTraceparent(), actor,
+	got, err := s.Parts.Tracer.TracePublish(ctx, spans.Settle, ref, rec.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Parts.Publisher.ProposePublish(ctx, p, actor)
 		})
@@ -138,7 +138,7 @@ func (s *Server) resolveConflict(
 	case errors.Is(err, causes.ErrChanged):
 		return nil, causes.ErrChanged
 	case err != nil:
-		return nil, s.Parts.CallerError(ctx, ref, err)
+		return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 	case got.GetRevision() == raw.GetRevision():
 		return nil, causes.ErrChanged // another call has resolved it
 	}
@@ -207,7 +207,7 @@ func (s *Server) resolveAnywhere(
 			failures = append(failures, m.Site+": "+words.CallError(err))
 		}
 	}
-	_, rec := s.Parts.Record(ref)
+	_, rec := s.Parts.Desired.Record(ref)
 	text := fmt.Sprintf("%s won then and was replaced since, and no registry of headquarters that answers still "+
 		"has all of it", req.GetKeep())
 	if len(failures) > 0 {
@@ -224,18 +224,18 @@ func (s *Server) localImage(
 	if s.Parts.Registry == nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Parts.Config.Site)
 	}
-	target, closure, err := s.Parts.Deliverer.ReadToPublish(ctx, ref.Repository, digest)
+	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err == nil {
 		err = s.Parts.Auditor.CheckContent(ctx, ref, target)
 	}
 	if err != nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition,
-			"the registry of %s no longer has all of %s (%s); push it again", s.Parts.Config.Site, digest, s.Parts.Summarize(err))
+			"the registry of %s no longer has all of %s (%s); push it again", s.Parts.Config.Site, digest, s.Parts.Explainer.Summarize(err))
 	}
 	found, err := s.Parts.Publisher.FindReferrers(ctx, ref, closure.Manifests, nil,
 		s.Parts.Publisher.ReferrersLeft(ref, digest))
 	if err != nil {
-		return nil, nil, s.Parts.CallerError(ctx, ref, err)
+		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 	}
 	return target, found.Found, nil
 }

@@ -11,7 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -30,7 +30,7 @@ func (s *Server) deletions(context.Context, *adminv1.DeletionsRequest, string) (
 	resp := &adminv1.DeletionsResponse{}
 	for d := range s.Parts.Node.Catalog().AllDeletions() {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		_, rec := s.Parts.Record(ref)
+		_, rec := s.Parts.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
 			NotedAt: d.GetNotedAt(), State: "noted"}
 		switch {
@@ -142,7 +142,7 @@ func (s *Server) proposeAll(
 		for _, ref := range part {
 			changes = append(changes, change(ref))
 		}
-		pctx, cancel := context.WithTimeout(ctx, local.ProposeTimeout)
+		pctx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
 		results, err := s.Parts.Node.Propose(pctx, actor, changes...)
 		cancel()
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -17,7 +18,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -109,7 +109,7 @@ func (s *Server) describe(ctx context.Context, name, actor, noRoot string) (*adm
 	if err != nil {
 		return nil, err
 	}
-	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: local.Now(),
+	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.Now(),
 		Headquarters: s.Parts.Config.Headquarters()}
 	group, site := x.name, ""
 	switch x.kind {
@@ -178,8 +178,8 @@ func (p *Parts) describeContent(ctx context.Context, d *adminv1.DescribeResponse
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	d.ImageBytes, _ = p.Source.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
-	if m, err := p.Source.LocalManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
+	d.ImageBytes, _ = p.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
+	if m, err := p.Content.ReadManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
 		d.Platforms = registry.Platforms(m.Content)
 	}
 }
@@ -255,7 +255,7 @@ func (p *Parts) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
 	if !ok {
 		return // its record was removed just now
 	}
-	d.Record, d.Shown = rec, p.Project(rec)
+	d.Record, d.Shown = rec, p.Desired.Project(rec)
 	d.Sites = p.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
 	for c := range snap.Conflicts(ref) {
 		d.Conflicts = append(d.Conflicts, p.conflictInfo(c))

@@ -10,11 +10,12 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -149,7 +150,7 @@ func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)
 // all their events. groups has the group of each known site.
 func (x subject) concerns(ev *adminv1.EventsResponse, groups map[string]string) bool {
 	if x.kind == kindRef {
-		return local.Concerns(ev, x.name)
+		return events.Concerns(ev, x.name)
 	}
 	if ev.GetReason() == view.NotAsked {
 		return true // its site is the agent that asked
@@ -314,7 +315,7 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 
 // notAsked returns the event that the events of a source are missing.
 func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
-	ev := &adminv1.EventsResponse{Time: local.Now(), First: local.Now(), Type: "Warning", Reason: view.NotAsked,
+	ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Warning", Reason: view.NotAsked,
 		Site: q.server.Parts.Config.Site, Count: 1}
 	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + words.CallError(err)
 	if q.subject.kind == kindRef {

@@ -8,10 +8,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -47,7 +48,7 @@ func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingS
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil
 			if !s.Tunnel {
-				ev := &adminv1.EventsResponse{Time: local.Now(), First: local.Now(), Type: "Normal",
+				ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Normal",
 					Reason: view.NotKnown, Site: s.Parts.Config.Site, Ref: ref.String(), Count: 1}
 				ev.Message = "it is not in the catalog yet; its events are shown when they come" +
 					s.Parts.Overview.Nearby(ref)
@@ -83,7 +84,7 @@ func (p *Parts) ownEvents(ctx context.Context, follow bool, ref string, send sen
 	for {
 		list, next, wake := p.Events.Since(n)
 		for _, ev := range list {
-			if ref != "" && !local.Concerns(ev, ref) {
+			if ref != "" && !events.Concerns(ev, ref) {
 				continue
 			}
 			if err := send(ev); err != nil {

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,15 +17,16 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// partsOf returns the parts of an agent that never runs. They only have a site.
+// partsOf returns the parts of an agent that never runs. They only have a configuration and events.
 func partsOf(site, group string) *Parts {
-	return &Parts{Site: local.New(&config.Config{Site: site, Group: group}, "test", slog.New(slog.DiscardHandler), nil)}
+	return &Parts{Config: &config.Config{Site: site, Group: group}, Events: events.New(site, nil), Node: new(member.Member)}
 }
 
 // TestAsking_Fresh: whether an event is new depends on the clock of its site alone. A report that a site
@@ -116,7 +116,7 @@ func (s noEvents) Context() context.Context { return s.ctx }
 // agent.
 func TestAboveAdmin_Events(t *testing.T) {
 	for _, req := range []*adminv1.EventsRequest{{}, {Follow: true}, {Here: true}} {
-		if err := (&Server{Tunnel: true, Parts: &Parts{Site: &local.Site{}}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
+		if err := (&Server{Tunnel: true, Parts: &Parts{}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("%v: %v", req, err)
 		}
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // listExisting sends the refs that registries of headquarters had before fanout and that are not published: first those
@@ -48,7 +48,7 @@ func (s *Server) listExisting(
 		return stream.Send(&adminv1.PublishResponse{Ref: ref})
 	}
 	var sendErr error
-	err := s.Parts.History.EachExisting(func(ref catalog.Ref, _ store.RefState) bool {
+	err := s.Parts.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil, ref.Repository) {
 			sendErr = send(ref.String())
 		}

@@ -81,7 +81,7 @@ func (s *Server) forgetGroup(
 		}
 	}
 	for _, skip := range skips {
-		if err := s.Parts.Change(ctx, actor,
+		if err := s.Parts.Node.Change(ctx, actor,
 			&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: skip}}); err != nil {
 			return nil, changeStatus(err)
 		}

@@ -24,7 +24,8 @@ var (
 
 // root returns the way to the root of the group.
 func (s *Server) root() *forward.Root {
-	return &forward.Root{Site: s.Parts.Site, WhyNoRoot: s.Parts.Overview.WhyNoRoot}
+	return &forward.Root{Config: s.Parts.Config, Node: s.Parts.Node, Dial: s.Parts.Peers.Conn,
+		WhyNoRoot: s.Parts.Overview.WhyNoRoot}
 }
 
 // atRoot answers a call at the root.

@@ -31,7 +31,7 @@ func (s *Server) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (
 		return s.setFreezeBelow(ctx, req, actor)
 	}
 	if x := req.GetException(); x != nil {
-		if err := s.Parts.Change(ctx, actor,
+		if err := s.Parts.Node.Change(ctx, actor,
 			&catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}}); err != nil {
 			return nil, membershipStatus(err)
 		}
@@ -42,7 +42,7 @@ func (s *Server) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (
 		set.Freeze = &catalogv1.Freeze{Group: group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
 	}
 	before := s.Parts.Node.Catalog().Freeze()
-	unchanged, err := s.Parts.ChangeOrReason(ctx, actor,
+	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
 	if err != nil {
 		return nil, changeStatus(err)

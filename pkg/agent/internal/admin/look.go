@@ -50,9 +50,9 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 			return p, nil
 		}
 		if err != nil {
-			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Parts.Summarize(err))
+			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Parts.Explainer.Summarize(err))
 		}
-		k := work.Key{Repository: ref.Repository, Tag: ref.Tag}
+		k := work.KeyOf(ref)
 		// The notification of a push orders it against another; it may be on its way.
 		early := v.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
 		if (early || s.Parts.Publisher.Announced.Expects(k, digest)) && work.Sleep(ctx, lookAgain) {
@@ -78,17 +78,17 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 
 // judge returns what the registry shows under a ref, and what a publish would do about it.
 func (s *Server) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
-	_, rec := s.Parts.Record(ref)
-	st, known, err := s.Parts.Store.RefState(ref.String())
+	_, rec := s.Parts.Desired.Record(ref)
+	st, err := s.Parts.Refs.Stored(ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	digest, err := s.Parts.Observe(ctx, ref)
+	digest, err := s.Parts.Registry.Observe(ctx, ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
 	in := s.Parts.History.MergeInput(ref, rec, st, digest)
-	in.Distrusted = s.Parts.History.Distrusted(ref, st, known, digest)
+	in.Distrusted = s.Parts.History.Distrusted(ref, st, digest)
 	if rec == nil {
 		in.Existing = false // the user names it
 	}
@@ -105,14 +105,14 @@ func (s *Server) whyRefused(ref catalog.Ref, v reconcile.Verdict) string {
 
 // addContent adds the content to what was found, or returns why it can't be published.
 func (s *Server) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.PublishResponse) string {
-	target, closure, err := s.Parts.Deliverer.ReadToPublish(ctx, ref.Repository, p.GetDigest())
+	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, p.GetDigest())
 	if err != nil {
-		return s.Parts.Summarize(err)
+		return s.Parts.Explainer.Summarize(err)
 	}
 	found, err := s.Parts.Publisher.FindReferrers(ctx, ref, closure.Manifests, nil,
 		s.Parts.Publisher.ReferrersLeft(ref, p.GetDigest()))
 	if err != nil {
-		return s.Parts.Summarize(err)
+		return s.Parts.Explainer.Summarize(err)
 	}
 	p.Target, p.Referrers = target, found.Found
 	return ""

@@ -80,7 +80,7 @@ func (s *Server) RemoveMember(
 			if err := s.Parts.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
 			}
-			if err := s.Parts.Keeper.DropOrphaned(ctx); err != nil {
+			if err := s.Parts.Publisher.DropOrphaned(ctx); err != nil {
 				s.Parts.Logger.Info("the next sweep does that", "error", err)
 			}
 			s.Parts.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),

@@ -42,11 +42,11 @@ func (s *Server) setPolicies(
 		if err != nil {
 			return nil, err
 		}
-		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.PolicyFaults())
+		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.Faults.Policies())
 		if len(found) > 0 {
 			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}
-		err = s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
+		err = s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
 		if errors.Is(err, catalog.ErrConflict) && work.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)) {
 			continue // another call changed them meanwhile: both changes count
 		}

@@ -92,7 +92,7 @@ func (s *Server) startRollout(
 	}
 	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
-	if err := s.Parts.Change(ctx, actor,
+	if err := s.Parts.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
 		return nil, changeStatus(err)
 	}
@@ -109,7 +109,9 @@ func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 
 // Planner returns what finds out what a promotion would do.
 func (s *Server) Planner() *promotion.Planner {
-	return &promotion.Planner{Site: s.Parts.Site, Deliverer: s.Parts.Deliverer, Doctor: s.Parts.Doctor,
-		Overview: s.Parts.Overview, Publisher: s.Parts.Publisher, Source: s.Parts.Source,
+	p := s.Parts
+	return &promotion.Planner{Config: p.Config, Node: p.Node, Desired: p.Desired, Faults: p.Faults, Registry: p.Registry,
+		Names: p.Names, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview, Publisher: p.Publisher,
+		Explainer: p.Explainer, Events: p.Events,
 		Look: s.lookAt, Publish: s.publishAt}
 }

@@ -18,12 +18,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -69,7 +69,7 @@ func (s *Server) Publish(
 	if settings == nil {
 		return overview.NoSettings()
 	}
-	if !local.Publishable(settings.GetPublish(), ref) {
+	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
 	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
@@ -80,7 +80,7 @@ func (s *Server) Publish(
 	if err != nil {
 		return err
 	}
-	s.Parts.LinkTrace(ctx, ref, rec)
+	s.Parts.Tracer.LinkTrace(ctx, ref, rec)
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 
@@ -96,33 +96,33 @@ func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, actor string)
 	if errors.Is(err, errNothingNew) {
 		return nil, err
 	}
-	return got, s.Parts.CallerError(ctx, ref, err)
+	return got, s.Parts.Explainer.CallerError(ctx, ref, err)
 }
 
 // publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
 // published here, and this site would take its own change for a later push.
 func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, actor string) (*catalogv1.Record, error) {
-	k := work.Key{Repository: ref.Repository, Tag: ref.Tag}
-	if err := s.Parts.Queue.Take(ctx, k); err != nil {
+	release, err := s.Parts.Reserve(ctx, ref)
+	if err != nil {
 		return nil, err
 	}
-	defer s.Parts.Queue.Done(k, 0)
+	defer release()
 	observed := time.Now()
-	ours, err := s.Parts.Observe(ctx, ref)
+	ours, err := s.Parts.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrProxyCache) {
 		return nil, fmt.Errorf("%w: %w", errNothingNew, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if s.Parts.Publisher.Announced.Expects(k, ours) {
+	if s.Parts.Publisher.Announced.Expects(work.KeyOf(ref), ours) {
 		return nil, causes.ErrChanged // the registry is about to show another push
 	}
-	_, rec := s.Parts.Record(ref)
+	_, rec := s.Parts.Desired.Record(ref)
 	if ours == "" {
 		return nil, errNothingNew
 	}
-	st, _, err := s.Parts.Store.RefState(ref.String())
+	st, err := s.Parts.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +171,7 @@ func (s *Server) publishElsewhere(
 			return err
 		}
 	}
-	if _, rec := s.Parts.Record(ref); rec != nil && !rec.GetDeleted() {
+	if _, rec := s.Parts.Desired.Record(ref); rec != nil && !rec.GetDeleted() {
 		return s.followPublish(ctx, req, ref, rec, stream) // it is published already
 	}
 	return notFound
@@ -286,12 +286,12 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 			out.Delivered++
 		case "failed":
 			out.Failed++
-		case "drifted", "accepted", "held", publish.StateUnpublished: // nothing more will happen there
+		case "drifted", "accepted", "held", refs.Unpublished: // nothing more will happen there
 			out.Left++
 			left = true
 		}
 		if s.GetGroup() == p.Config.Group && !left {
-			storage := p.Storage(s.GetSite())
+			storage := p.Desired.Storage(s.GetSite())
 			copies[storage] = copies[storage] || s.GetState() == "delivered"
 		}
 	}

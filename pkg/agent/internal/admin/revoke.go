@@ -40,7 +40,7 @@ func (s *Server) revoke(
 			return nil, err
 		}
 	}
-	unchanged, err := s.Parts.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
+	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
 	switch {
 	case err != nil:
@@ -59,7 +59,7 @@ func (s *Server) revoke(
 func (s *Server) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
 	return atHeadquarters(ctx, s, "take repositories over", changeCatalog, req, adminv1.AdminServiceClient.TakeOver,
 		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
-			return &adminv1.TakeOverResponse{}, changeStatus(s.Parts.Keeper.TakeOver(ctx, req, actor))
+			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
 		})
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -16,7 +17,6 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -61,7 +61,7 @@ func (s *Server) Rollouts(
 			if r == nil {
 				return noRollout(req.GetId())
 			}
-			return stream.Send(&adminv1.RolloutsResponse{AsOf: local.Now(), Rollouts: []*catalogv1.Rollout{r},
+			return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
 				Sites: s.Parts.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Parts.Node.Catalog().Shared(r),
 				WithoutWave: s.Parts.Overview.WithoutWave(r), HalfWay: s.Parts.Node.Catalog().HalfWay(r)})
 		})
@@ -111,7 +111,7 @@ func (s *Server) steerRollout(
 	if err != nil {
 		return nil, err
 	}
-	unchanged, err := s.Parts.ChangeOrReason(ctx, actor,
+	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id: req.GetId(), Verb: verb, Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
 		}}})

@@ -4,45 +4,78 @@ package admin
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // Parts are the parts of the agent that commands work with.
 type Parts struct {
-	*local.Site
+	Version  string // of the software
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Node     *member.Member
+	Peers    *peers.Peers
+	Faults   *faults.Known
+
+	Registry *local.Registry // nil at a witness
+	Names    *naming.Names
+	Desired  *desired.View
+	Refs     *refs.Table
+	Content  *source.Local
+	Sites    *source.Sites
+	// Reserve keeps the workers away from a ref until release is called.
+	Reserve func(context.Context, catalog.Ref) (release func(), err error)
+
 	Auditor   *audit.Auditor
-	Deliverer *deliver.Deliverer
 	Doctor    *diagnose.Doctor
 	History   *history.History
 	Issuer    *issuer.Issuer
-	Keeper    *keeper.Keeper
 	Overview  *overview.Overview
 	Publisher *publish.Publisher
-	Source    *source.Finder
-	Releases  promotion.Turns
+
+	Explainer *causes.Explainer
+	Calls     *calls.Log
+	Events    *events.Log
+	Tracer    spans.Tracer
+	Logger    *slog.Logger
+
+	Releases promotion.Turns
 }
 
 // Server implements adminv1.AdminServiceServer.
@@ -84,7 +117,7 @@ func keepsChanging(ref catalog.Ref) error {
 // Version implements adminv1.AdminServiceServer.
 func (s *Server) Version(context.Context, *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
 	return &adminv1.VersionResponse{Version: s.Parts.Version, Site: s.Parts.Config.Site,
-		Group: s.Parts.Config.Group, Now: local.Now(), FabricAddress: s.Parts.Config.Fabric.Advertise}, nil
+		Group: s.Parts.Config.Group, Now: timestamppb.Now(), FabricAddress: s.Parts.Config.Fabric.Advertise}, nil
 }
 
 // isAgent reports whether an actor is an agent, which may not ask for everything that a user may.

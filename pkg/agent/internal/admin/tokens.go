@@ -53,7 +53,7 @@ func (s *Server) createToken(
 	if err := s.Parts.Issuer.MayJoin(req.GetGroup(), req.GetSite()); err != nil {
 		return nil, err
 	}
-	resp := &adminv1.CreateTokenResponse{Authorities: s.Parts.Identity.AuthoritySums(), Addresses: s.Parts.Issuer.AddressesAbove(ctx, req.GetGroup())}
+	resp := &adminv1.CreateTokenResponse{Authorities: s.Parts.Identity.AuthoritySums(), Addresses: s.Parts.Issuer.AddressesAbove(ctx, s, req.GetGroup())}
 	if len(resp.GetAddresses()) == 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
@@ -65,8 +65,8 @@ func (s *Server) createToken(
 	if why := issuer.Void(table, resp.GetToken()); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
-	s.Parts.WaitForLevel(ctx, catalog.AccessLevel)
-	if err := s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
+	s.Parts.Node.WaitForLevel(ctx, catalog.AccessLevel)
+	if err := s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
 		AddToken: &catalogv1.AddToken{Token: resp.GetToken()}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
@@ -98,7 +98,7 @@ func (s *Server) DeleteToken(
 			}) {
 				return nil, status.Error(codes.NotFound, "there is no such token; it may have ended")
 			}
-			if err := s.Parts.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
+			if err := s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
 				DeleteToken: &catalogv1.DeleteToken{Key: req.GetKey()}}}); err != nil {
 				return nil, changeStatus(err)
 			}

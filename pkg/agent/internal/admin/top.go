@@ -15,7 +15,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -58,9 +57,9 @@ func (s *Server) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.Top
 
 // ownTransfers lists the transfers of this site.
 func (p *Parts) ownTransfers() *adminv1.TopResponse {
-	t := &adminv1.TopResponse{AsOf: local.Now()}
+	t := &adminv1.TopResponse{AsOf: timestamppb.Now()}
 	roster := p.Node.Roster()
-	for _, f := range p.Source.Fetcher.Active() {
+	for _, f := range p.Sites.Fetcher.Active() {
 		t.Transfers = append(t.Transfers, p.transferOf(f, roster))
 	}
 	limitTop(t, topPerAgent)
@@ -90,7 +89,7 @@ func (p *Parts) transferOf(f transfer.Progress, roster tree.Roster) *adminv1.Tra
 		x.FromGroup = p.Config.Group
 	}
 	if f.Err != nil {
-		x.Error = p.Summarize(f.Err)
+		x.Error = p.Explainer.Summarize(f.Err)
 	}
 	return x
 }

@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -60,7 +60,7 @@ func (s *Server) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingSer
 				return err
 			}
 			w := s.Parts.Overview.WhereNow(stream.Context(), req, ref, rec)
-			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Parts.Source.ClosureSize(rec)
+			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Parts.Content.ClosureSize(rec)
 			asOf := w.AsOf
 			if w.AsOf = nil; proto.Equal(w, sent) {
 				return nil // another ref has changed
@@ -121,7 +121,7 @@ func (p *Parts) describePending(site string, refs []catalog.Ref) *adminv1.Pendin
 	if h == nil {
 		return nil
 	}
-	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: local.Now(),
+	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.Now(),
 		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
 	for _, ref := range refs {
 		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
@@ -155,7 +155,7 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	show := func() error {
-		for _, image := range s.Parts.Overview.Images(wanted, req.GetAll(), s.Parts.Source.ClosureSize) {
+		for _, image := range s.Parts.Overview.Images(wanted, req.GetAll(), s.Parts.Content.ClosureSize) {
 			if err := stream.Send(image); err != nil {
 				return err
 			}
@@ -163,7 +163,7 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		return nil
 	}
 	if req.GetLocal() {
-		if err := s.Parts.CheckReplayed(); err != nil {
+		if err := s.Parts.Node.CheckReplayed(); err != nil {
 			return err
 		}
 		return show()

@@ -16,11 +16,13 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -29,7 +31,7 @@ import (
 
 // retryChanged repeats an attempt while the ref changes during it.
 func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
-	for tries := range local.ChangeTries {
+	for tries := range member.ChangeTries {
 		if tries > 0 && !work.Sleep(ctx, keeper.ChangedWait(e, tries)) {
 			return nil, ctx.Err()
 		}
@@ -63,12 +65,12 @@ func (s *Server) unpublish(
 			if rec, err = s.Parts.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
 				return nil, err
 			} else if err != nil {
-				return nil, s.Parts.CallerError(ctx, ref, err)
+				return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 			}
 		}
 		return &adminv1.UnpublishResponse{
 			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
-			UndoUntil: timestamppb.New(local.UndoUntil(rec)),
+			UndoUntil: timestamppb.New(desired.UndoUntil(rec)),
 			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
 		}, nil
 	})
@@ -89,27 +91,27 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 		if !ok {
 			return nil, status.Errorf(codes.NotFound,
 				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
-					"'fanoutctl images --all' lists them", ref, words.Days(local.UndoTime))
+					"'fanoutctl images --all' lists them", ref, words.Days(desired.UndoTime))
 		}
 		if !catalog.Tombstone(rec) {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
-				ref, s.Parts.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
+				ref, s.Parts.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
 		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}
 		tctx := s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-		got, err := s.Parts.TracePublish(tctx, local.SpanUndo, ref, "", actor,
+		got, err := s.Parts.Tracer.TracePublish(tctx, spans.Undo, ref, "", actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
 				return s.Parts.Publisher.Propose(ctx, ref, rec, rec.GetTarget(), rec.GetReferrers(), "",
-					local.Now().AsTime(), actor)
+					timestamppb.Now().AsTime(), actor)
 			})
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err
 		}
 		if err != nil {
-			return nil, s.Parts.CallerError(ctx, ref, err)
+			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 		}
 		s.Parts.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
 			got.GetTarget().GetDigest(), got.GetRevision(), actor))
@@ -124,7 +126,7 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 func (s *Server) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Parts.Registry != nil {
-		target, _, err := s.Parts.Source.ReadClosure(ctx, ref.Repository, digest)
+		target, _, err := s.Parts.Content.ReadClosure(ctx, ref.Repository, digest)
 		if err == nil {
 			err = s.Parts.Auditor.CheckContent(ctx, ref, target)
 		}
@@ -137,13 +139,13 @@ func (s *Server) findContent(ctx context.Context, ref catalog.Ref, digest string
 	purpose := &transferv1.Purpose{Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
 		Root: digest}
 	for _, m := range s.otherMembers() {
-		_, err := s.Parts.Source.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
+		_, err := s.Parts.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
 		if err == nil {
 			return nil
 		}
 		failures = append(failures, m.Site+": "+words.Error(err))
 	}
-	if _, err := s.Parts.Source.AskManifests(ctx, s.Parts.Source.ChildrenWith(ref.Repository), purpose, digest,
+	if _, err := s.Parts.Sites.AskManifests(ctx, s.Parts.Sites.ChildrenWith(ref.Repository), purpose, digest,
 		false); err == nil {
 		return nil // headquarters fetches it from there
 	}

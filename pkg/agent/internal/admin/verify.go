@@ -90,7 +90,7 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 }
 
 func (p *Parts) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
-	if err := p.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
+	if err := p.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
 		return err
 	}
 	if req.GetRepair() {

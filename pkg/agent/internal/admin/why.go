@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -17,9 +18,9 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -61,14 +62,14 @@ func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.Why
 func (p *Parts) WhyWithoutRoot(
 	ctx context.Context, ref catalog.Ref, site, noRoot string,
 ) (*adminv1.WhyResponse, error) {
-	raw, rec := p.Record(ref)
-	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: local.Now(),
+	raw, rec := p.Desired.Record(ref)
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
 		Hops: []*adminv1.WhyHop{p.Doctor.LocalHop(ctx, ref)}}
 	fix := "start the members of " + p.Config.Group + " that are down"
 	if site == p.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
 		p.Doctor.Judge(resp, raw, rec)
-		if !p.Replayed() {
+		if !p.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
 			resp.Hops[0].State, resp.Hops[0].Trouble = "unknown", starting
@@ -118,7 +119,7 @@ func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (
 		}
 		view = p.Node.Health(ref)
 	}
-	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: local.Now()}
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
 	route := p.Doctor.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, route, sh, ref, raw, actor)
 	p.addTransfer(resp.Hops)
@@ -294,9 +295,9 @@ func (p *Parts) addTransfer(hops []*adminv1.WhyHop) {
 	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != p.Config.Site {
 		return
 	}
-	for _, f := range p.Source.Fetcher.Active() {
+	for _, f := range p.Sites.Fetcher.Active() {
 		if f.Digest == wanted {
-			hops[0].Blob = local.BlobProgress(f)
+			hops[0].Blob = source.BlobProgress(f)
 		}
 	}
 }

@@ -3,16 +3,53 @@
 package audit
 
 import (
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"context"
+	"log/slog"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
 )
+
+// Sites are the other sites. *source.Sites implements it.
+type Sites interface {
+	ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error)
+	FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error)
+}
 
 // Auditor compares this site's registry with the catalog, down to the bytes, and repairs it.
 type Auditor struct {
-	*local.Site
-	Deliverer *deliver.Deliverer
-	Publisher *publish.Publisher
-	Source    *source.Finder
+	Config   *config.Config
+	Env      *env.Env
+	Registry *local.Registry    // nil at a witness
+	Embedded *registry.Embedded // nil unless the registry is embedded
+	Store    naming.Store
+	Desired  *desired.View
+	Refs     *refs.Table
+	Content  *source.Local
+	// Sites has what the registry has lost.
+	Sites Sites
+	// HoldContent makes the registry hold the content of a record.
+	HoldContent func(context.Context, *catalogv1.Record) error
+	// Failures returns how often work on a key has failed in a row.
+	Failures func(work.Key) int
+	// FirstSweep is closed when the first sweep has ended.
+	FirstSweep <-chan struct{}
+
+	Summarize func(error) string
+	Scrub     metrics.ScrubMetrics
+	Events    *events.Log
+	Logger    *slog.Logger
 }

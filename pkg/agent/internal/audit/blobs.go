@@ -132,7 +132,7 @@ func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *ca
 		had, _ := c.site.Store.HasBlob(c.repo, digest)
 		if had {
 			t = c.site.faultOf(err, local.KindMissingBlob)
-		} else if has, serr := c.site.Source.FindForeign(ctx, p, digest); serr == nil && has {
+		} else if has, serr := c.site.Sites.FindForeign(ctx, p, digest); serr == nil && has {
 			t = &local.Fault{
 				Kind:   local.KindMissingBlob,
 				Reason: "the registry lacks this foreign layer, and headquarters has it now",

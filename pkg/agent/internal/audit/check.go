@@ -234,7 +234,7 @@ func (c *checker) checkRoot(
 		}
 		return m, err
 	}
-	err := c.site.Wants.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+	err := c.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 		for _, b := range p.Blobs {
 			if !listed[b.GetDigest()] {
 				listed[b.GetDigest()] = true
@@ -282,9 +282,9 @@ func (c *checker) checkRoot(
 func (c *checker) content(
 	ctx context.Context, rec *catalogv1.Record, root *catalogv1.Descriptor, digest string,
 ) (registry.Manifest, error) {
-	m, err := c.site.Source.LocalManifest(ctx, rec.GetRepository(), digest)
+	m, err := c.site.Content.ReadManifest(ctx, rec.GetRepository(), digest)
 	if err != nil {
-		m, err = c.site.Source.ManifestFromPeers(ctx, PurposeOf(rec, root.GetDigest()), digest)
+		m, err = c.site.Sites.ManifestFromPeers(ctx, PurposeOf(rec, root.GetDigest()), digest)
 	}
 	return registry.Manifest(m), err
 }

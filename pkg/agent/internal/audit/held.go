@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -29,7 +30,7 @@ type heldContent struct {
 
 // listHeld returns the held content that this site still needs, in the order of repositories.
 func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
-	known, err := x.Store.Values(local.HoldKeys)
+	known, err := x.Registry.Holds()
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +52,7 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
 	for _, repo := range repos {
 		for rec := range snap.Repository(repo) {
 			holds := byRepo[repo][rec.GetTarget().GetDigest()]
-			if holds && catalog.Tombstone(rec) && time.Now().Before(local.UndoUntil(rec)) {
+			if holds && catalog.Tombstone(rec) && time.Now().Before(desired.UndoUntil(rec)) {
 				out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
 			}
 			for c := range snap.Conflicts(catalog.RefOf(rec)) {
@@ -72,7 +73,7 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
 func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
 	c.enter(h.rec.GetRepository())
 	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
-	for _, root := range local.Roots(h.rec) {
+	for _, root := range desired.Roots(h.rec) {
 		if err := c.checkRoot(ctx, h.rec, root, l.add); err != nil {
 			return l.list, err
 		}
@@ -106,7 +107,7 @@ func (c *checker) checkHoldTag(ctx context.Context, digest string) (*local.Fault
 
 // RepairHolds delivers lost content that is held for a ref again, with the tags that hold it.
 func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
-	all, err := x.listHeld(x.Node.Catalog())
+	all, err := x.listHeld(x.Desired.Catalog())
 	if err != nil {
 		return err
 	}
@@ -114,7 +115,7 @@ func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
 		if catalog.RefOf(h.rec) != ref {
 			continue
 		}
-		err := x.Deliverer.HoldContent(ctx, ref, &catalogv1.Record{
+		err := x.HoldContent(ctx, &catalogv1.Record{
 			Repository: ref.Repository, Tag: ref.Tag, Revision: h.rec.GetRevision(),
 			Target: h.rec.GetTarget(), Referrers: h.rec.GetReferrers(),
 		})

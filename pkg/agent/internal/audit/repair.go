@@ -2,7 +2,6 @@ package audit
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -10,24 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// IsListed reports whether the registry lists a tag, even if its manifest is missing.
-func (x *Auditor) IsListed(ctx context.Context, ref catalog.Ref) (bool, error) {
-	for tag, err := range x.Registry.Tags(ctx, ref.Repository) {
-		if errors.Is(err, registry.ErrNotFound) {
-			return false, nil
-		}
-		if err != nil {
-			return false, fmt.Errorf("checking whether %s was deleted: %w", ref, err)
-		}
-		if tag == ref.Tag {
-			return true, nil
-		}
-	}
-	return false, nil
-}
 
 // repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
 // content. obstacles says, by digest, what can't be repaired automatically.
@@ -35,7 +17,7 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 	obstacles = map[string]string{}
 	dropped := map[string]bool{}
 	for _, d := range list {
-		if d.Ref == (catalog.Ref{}) || x.Shadows(d.Ref.Repository) {
+		if d.Ref == (catalog.Ref{}) || x.Desired.Shadows(d.Ref.Repository) {
 			continue
 		}
 		damaged := d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
@@ -56,7 +38,7 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 				return obstacles, err
 			}
 		}
-		if err := x.Publisher.RequestRepair(d.Ref); err != nil {
+		if err := x.Refs.RequestRepair(d.Ref); err != nil {
 			return obstacles, err
 		}
 	}
@@ -96,9 +78,9 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 // refsContaining returns the live records that contain a digest.
 func (x *Auditor) refsContaining(ctx context.Context, digest string) []*catalogv1.Record {
 	var out []*catalogv1.Record
-	snap := x.Node.Catalog()
+	snap := x.Desired.Catalog()
 	for rec := range snap.Records() {
-		if !catalog.Tombstone(rec) && x.Kept.Has(snap, catalog.RefOf(rec)) && x.Source.IsUnder(ctx, rec, digest) {
+		if !catalog.Tombstone(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
 			out = append(out, rec)
 		}
 	}

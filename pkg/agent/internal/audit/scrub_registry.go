@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -34,13 +35,13 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 		return
-	case <-x.Checks.FirstSweep(): // before it, much may not have been delivered yet
+	case <-x.FirstSweep: // before it, much may not have been delivered yet
 	}
-	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Counts.Scrub}
+	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
 	s := &scrubber{
 		interval: x.Config.Scrub.Interval, list: x.ScrubList, check: w.Check, log: x.Logger, env: x.Env,
-		load: func() (st ScrubState, err error) { return st, x.ReadValue(ScrubKey, &st) },
-		save: func(st ScrubState) error { return x.WriteValue(ScrubKey, st) },
+		load: func() (st ScrubState, err error) { return st, x.Store.ReadValue(ScrubKey, &st) },
+		save: func(st ScrubState) error { return x.Store.WriteValue(ScrubKey, st) },
 	}
 	s.run(ctx)
 }
@@ -48,17 +49,17 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 // ScrubList returns the digests between two others that lie under live records and held content.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubItem {
 	w := &window{after: after, before: before, items: map[string]*scrubItem{}}
-	snap := x.Node.Catalog()
+	snap := x.Desired.Catalog()
 	walk := func(rec *catalogv1.Record) {
 		repo := rec.GetRepository()
 		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 			w.add(digest, true, 0, repo) // even if it can't be read: then the check finds it missing
-			m, err := x.Source.LocalManifest(ctx, repo, digest)
+			m, err := x.Content.ReadManifest(ctx, repo, digest)
 			return registry.Manifest(m), err
 		}
-		for _, root := range local.Roots(rec) {
+		for _, root := range desired.Roots(rec) {
 			// If a manifest is missing, what lies under it is checked after the repair.
-			_ = x.Wants.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+			_ = x.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 				for _, b := range p.Blobs {
 					w.add(b.GetDigest(), false, b.GetSize(), repo)
 				}
@@ -70,7 +71,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 		}
 	}
 	for rec := range snap.Records() {
-		if !catalog.Tombstone(rec) && x.Kept.Has(snap, catalog.RefOf(rec)) {
+		if !catalog.Tombstone(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
 			walk(rec)
 		}
 		if ctx.Err() != nil {
@@ -138,7 +139,7 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 			return false
 		}
 		// It must not hold up the rest. The next pass finds it again.
-		w.A.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
+		w.A.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
 	}
 	w.failures = 0
 	return true
@@ -146,9 +147,9 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 
 // heldWith returns the held content that contains a digest.
 func (w *Scrubbing) heldWith(ctx context.Context, item scrubItem) (out []heldContent, err error) {
-	all, err := w.A.listHeld(w.A.Node.Catalog())
+	all, err := w.A.listHeld(w.A.Desired.Catalog())
 	for _, h := range all {
-		if slices.Contains(item.repos, h.rec.GetRepository()) && w.A.Source.IsUnder(ctx, h.rec, digests.FromHex(item.Digest)) {
+		if slices.Contains(item.repos, h.rec.GetRepository()) && w.A.Content.IsUnder(ctx, h.rec, digests.FromHex(item.Digest)) {
 			out = append(out, h)
 		}
 	}
@@ -215,19 +216,19 @@ func (w *Scrubbing) repair(
 // them alone.
 func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
-	pending, _ := w.A.Progress.Snapshot()
+	pending, _ := w.A.Refs.AllPending()
 	if p := pending[ref.String()]; p != nil && p.GetState() != "drifted" && p.GetState() != "accepted" && p.GetState() != "held" {
 		return false, nil
 	}
 	if len(rec.GetReleases()) > 0 {
-		return w.A.Ahead.Has(rec), nil // then all content is here, whatever the tag shows
+		return w.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
 	}
-	ours, err := w.A.Observe(ctx, ref)
+	ours, err := w.A.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
 		return true, nil // the tag can't be read, which the repair fixes
 	case ours == "":
-		return w.A.IsListed(ctx, ref)
+		return w.A.Registry.IsListed(ctx, ref)
 	}
 	return ours == rec.GetTarget().GetDigest(), nil
 }

@@ -58,7 +58,7 @@ func (x *Auditor) Verify(
 	ctx context.Context, req *adminv1.VerifyRequest, actor string, send func(*adminv1.VerifyResponse) error,
 ) error {
 	v := &verifying{
-		site: x, req: req, actor: actor, snap: x.Node.Catalog(),
+		site: x, req: req, actor: actor, snap: x.Desired.Catalog(),
 		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{},
 	}
 	v.send = func(m *adminv1.VerifyResponse) error {
@@ -169,7 +169,7 @@ func (v *verifying) checkHeld(ctx context.Context) error {
 // is, for example by a freeze, is no difference. A tag that was changed here, and stays so by the settings,
 // is an accepted difference.
 func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refResult, error) {
-	rec, f := v.site.Project(raw), refResult{}
+	rec, f := v.site.Desired.Project(raw), refResult{}
 	if rec.GetDeleted() {
 		v.check.enter(raw.GetRepository())
 		v.check.counts.refs.Add(1)
@@ -179,7 +179,7 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 			return f, err
 		}
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {
-			switch p := v.site.Progress.Get(catalog.RefOf(raw)); {
+			switch p := v.site.Refs.Pending(catalog.RefOf(raw)); {
 			case p.GetDigest() != f.shown:
 			case p.GetState() == "held":
 				f.diffs, f.held = nil, true
@@ -224,8 +224,8 @@ func (v *verifying) repair(ctx context.Context) error {
 	for {
 		left := uint64(0)
 		for ref := range refs {
-			failures := v.site.Queue.Failures(work.Key{Repository: ref.Repository, Tag: ref.Tag})
-			if v.site.Source.Repairs.Get(ref.String()) > 0 && failures < repairTries {
+			failures := v.site.Failures(work.KeyOf(ref))
+			if v.site.Refs.Repair(ref) > 0 && failures < repairTries {
 				left++
 			}
 		}
@@ -245,13 +245,13 @@ func (v *verifying) repair(ctx context.Context) error {
 // recheck checks the refs that differed against the current catalog.
 func (v *verifying) recheck(ctx context.Context) error {
 	before, failing := v.found, map[string]string{}
-	pending, _ := v.site.Progress.Snapshot()
+	pending, _ := v.site.Refs.AllPending()
 	for id, p := range pending {
 		failing[id] = p.GetReason()
 	}
 	was := v.check
 	v.check, v.found = v.site.newChecker(was.deep, was.pace), map[catalog.Ref]refResult{}
-	v.snap = v.site.Node.Catalog()
+	v.snap = v.site.Desired.Catalog()
 	for rec := range v.shown() {
 		ref := catalog.RefOf(rec)
 		if _, wrong := before[ref]; !wrong {
@@ -314,7 +314,7 @@ func (v *verifying) report() error {
 		}
 	}
 	for raw := range v.shown() {
-		rec := v.site.Project(raw)
+		rec := v.site.Desired.Project(raw)
 		ref, want, referrers := catalog.RefOf(rec), catalog.TagDigest(rec), catalog.ReferrersOf(rec)
 		f, other := v.found[ref]
 		if want != "" {

@@ -50,7 +50,7 @@ func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, wi
 
 // OwnView returns the digest of this site's catalog, with its position.
 func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
-	snap := x.Node.Catalog()
+	snap := x.Desired.Catalog()
 	return &adminv1.ViewResponse{
 		Site: x.Config.Site, Group: x.Config.Group, Epoch: snap.Position().GetEpoch(), Revision: snap.Position().GetRevision(),
 		View: ViewDigest(snap, x.Config.Group, WholeCatalog(), within), Scope: snap.Demand(),

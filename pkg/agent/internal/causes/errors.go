@@ -151,3 +151,6 @@ type noAccountError struct{ Err error }
 
 func (e *noAccountError) Error() string { return e.Err.Error() }
 func (e *noAccountError) Unwrap() error { return e.Err }
+
+// ErrUnkept ends the delivery of a tag when the group keeps only newer ones (subscribe.keep).
+var ErrUnkept = errors.New("newer tags are kept")

@@ -3,12 +3,18 @@ package deliver
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -51,136 +57,94 @@ func (d *delivery) findBlobs(ctx context.Context) error {
 	return d.site.Store.AddSizedBlobs(d.ref.Repository, found)
 }
 
-// pushBlob puts a blob into the registry. It mounts the blob from another repository, or fetches it and
-// uploads it while it is still arriving.
-func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing.Span) error {
-	src := &fetchSource{site: d.site, d: d, arrived: arrived{d: d}, req: transfer.Request{
-		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.rec.GetRevision(),
-		Root: d.rootOf[s.Digest], Digest: s.Digest, Size: d.blobSizes[s.Digest],
-	}}
-	defer src.close()
+// pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
+// and uploads it while it is still arriving.
+func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing.Span) (err error) {
+	req := d.request(d.rootOf[s.Digest], s.Digest)
+	req.Size = d.blobSizes[s.Digest]
+	up := &upload{req: req, arrived: arrived{d: d}}
 	mounted := false
-	defer func() { src.trace(span, mounted) }()
-	var err error
+	defer func() {
+		sent, opened := up.close(ctx, err)
+		if opened {
+			d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), sent)
+		}
+		describeBlob(span, req, mounted, opened, sent)
+	}()
 	if len(s.From) == 0 {
-		err = src.open(ctx) // so that bytes arrive while the upload is being opened
+		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
 	}
 	if err == nil {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.ref.Repository, s.Digest, src, s.From...)
+		mounted, err = d.site.Registry.PushBlob(ctx, d.ref.Repository, s.Digest, up, s.From...)
 	}
-	if transfer.NoPlace(err) {
-		err = d.passBlob(ctx, src)
-	}
-	if errors.Is(err, registry.ErrDigest) {
-		// The copy in the spool may have been damaged since it was verified. Verify drops it then, and the next
-		// attempt fetches the blob again.
-		if verr := d.site.Store.Spool().Verify(ctx, s.Digest); verr != nil {
-			d.site.Logger.Warn("dropped a damaged copy of a blob that the registry refused", "digest", s.Digest, "error", verr)
-		}
+	if large := new(source.TooLargeError); errors.As(err, &large) {
+		up.close(ctx, err)
+		up = &upload{req: req, arrived: arrived{d: d}, blob: large.Window}
+		err = d.passBlob(ctx, up, large.Window)
 	}
 	if err != nil {
 		return err
 	}
 	if mounted {
-		d.site.Counts.Saved.WithLabelValues(metrics.SavedMounted).Add(float64(d.blobSizes[s.Digest]))
+		d.site.Counts.Saved.WithLabelValues(metrics.SavedMounted).Add(float64(req.Size))
 		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
 	}
-	if err := d.site.Store.AddBlobs(d.ref.Repository, s.Digest); err != nil {
-		return err
-	}
-	if d.site.isLeaf() && src.whole(ctx) {
-		src.close()
-		d.site.Store.Spool().Evict(s.Digest)
-	}
-	return nil
+	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
+	return d.site.Store.AddBlobs(d.ref.Repository, s.Digest)
 }
 
-// isLeaf reports whether no other site fetches content from this one. Then the spool need not keep a blob
-// that the registry has. If a site asks all the same, it is served from the registry.
-func (dr *Deliverer) isLeaf() bool {
-	for range dr.Node.Catalog().Groups() {
-		return false
-	}
-	return len(dr.Node.Roster().Members) == 0
-}
-
-// fetchSource is a blob for the registry. It is fetched when the registry needs the first byte.
-type fetchSource struct {
-	site *Deliverer
-	d    *delivery
-	req  transfer.Request
-
-	mu     wait.Lock
-	flight *transfer.Flight
-	reader *store.Reader
-	closed bool
-
+// upload is a blob for the registry. It is opened when the registry needs the first byte.
+type upload struct {
+	req     transfer.Request
 	arrived arrived
-	passed  map[string]int64 // bytes that each site sent of a blob that did not fit into the spool
+
+	opening wait.Lock // guards blob and closed
+	blob    source.Blob
+	closed  bool
 }
 
-func (f *fetchSource) open(ctx context.Context) error {
-	f.mu.Hold()
-	defer f.mu.Unlock()
-	if f.reader != nil {
-		return nil
+func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
+	if err := u.opening.Lock(ctx); err != nil {
+		return nil, err
 	}
-	fl, err := f.site.Source.Fetcher.Fetch(ctx, f.req)
-	if err != nil {
-		return err
+	defer u.opening.Unlock()
+	switch {
+	case u.closed:
+		return nil, store.ErrClosed
+	case u.blob == nil:
+		u.blob, err = u.arrived.d.site.Source.Open(ctx, u.req)
 	}
-	f.flight, f.reader = fl, fl.Reader()
-	return nil
+	return u.blob, err
 }
 
-// whole waits until the fetched blob is complete in the spool. It returns false if nothing was fetched.
-func (f *fetchSource) whole(ctx context.Context) bool {
-	f.mu.Hold()
-	fl := f.flight
-	f.mu.Unlock()
-	return fl != nil && fl.Wait(ctx) == nil
-}
-
-func (f *fetchSource) close() {
-	f.mu.Hold()
-	defer f.mu.Unlock()
-	if f.reader != nil {
-		if !f.closed {
-			f.site.Receipts.Note(f.d.ref, f.d.rec.GetTarget().GetDigest(), f.flight.Gave())
-		}
-		f.closed = true
-		_ = f.reader.Close()
-		f.flight.Release()
+// close closes the blob if it was opened, and returns how many bytes each sender gave.
+func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, opened bool) {
+	u.opening.Hold()
+	defer u.opening.Unlock()
+	if u.closed = true; u.blob == nil {
+		return nil, false
 	}
+	return u.blob.Close(ctx, result), true
 }
 
 // Size implements registry.BlobSource.
-func (f *fetchSource) Size() int64 { return f.req.Size }
+func (u *upload) Size() int64 { return u.req.Size }
 
-// Wait implements registry.BlobSource. If the fetch fails, it returns that error.
-func (f *fetchSource) Wait(ctx context.Context, off int64) (int64, error) {
-	if err := f.open(ctx); err != nil {
+// Wait implements registry.BlobSource.
+func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
+	blob, err := u.open(ctx)
+	if err != nil {
 		return 0, err
 	}
-	wctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	go func() {
-		if err := f.flight.Wait(wctx); err != nil {
-			cancel(err)
-		}
-	}()
-	n, err := f.reader.Wait(wctx, off)
-	if cause := context.Cause(wctx); err != nil && cause != nil {
-		err = cause
-	}
+	n, err := blob.Wait(ctx, off)
 	if err == nil {
-		f.arrived.upTo(off + n)
+		u.arrived.upTo(off + n)
 	}
 	return n, err
 }
 
-// ReadAt implements registry.BlobSource.
-func (f *fetchSource) ReadAt(p []byte, off int64) (int, error) { return f.reader.ReadAt(p, off) }
+// ReadAt implements registry.BlobSource. Wait has opened the blob.
+func (u *upload) ReadAt(p []byte, off int64) (int, error) { return u.blob.ReadAt(p, off) }
 
 // arrived counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
 type arrived struct {
@@ -196,4 +160,24 @@ func (a *arrived) upTo(n int64) {
 		a.d.setBytesLeft(max(0, a.d.bytesLeft.Load()-(n-a.n)))
 		a.n = n
 	}
+}
+
+// asSizeError returns a SizeError, which names the wrong manifest, if the sources have a blob with another
+// size.
+func (d *delivery) asSizeError(blob string, err error) error {
+	if !errors.Is(err, transfer.ErrSize) {
+		return err
+	}
+	manifest := ""
+	for digest, m := range d.parsed {
+		if slices.ContainsFunc(m.Blobs, func(b *catalogv1.Descriptor) bool { return b.GetDigest() == blob }) {
+			manifest = digest
+			break
+		}
+	}
+	has := "it has another size"
+	if size, known := transfer.SizeOf(err); known {
+		has = fmt.Sprintf("it has %d", size)
+	}
+	return &causes.SizeError{Manifest: manifest, Blob: blob, Named: d.blobSizes[blob], Has: has, Err: err}
 }

@@ -1,77 +1,98 @@
-// Package deliver brings images into this site's registry: it gathers the manifests, has the missing blobs
-// fetched, and moves the tag last.
+// Package deliver changes tags in this site's registry. To deliver an image it gathers the manifests, puts what
+// the registry lacks, and moves the tag last. It reads content through source.Source, and does not know where
+// that comes from.
 package deliver
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"log/slog"
+	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Deliverer brings images into this site's registry.
-type Deliverer struct {
-	*local.Site
-	history *history.History
-	Source  *source.Finder
-
-	Heavy work.Heavy // bounds the large manifests in memory
-	moves moveSets
-	// AskProgress returns the state of a ref at another member; empty: unknown, or the question failed.
-	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
-	FrozenRefs  local.RefSet // refs whose tags a freeze keeps from moving
-	Underway    underway     // the deliveries in progress
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	// CheckRecord returns an error if a record's signature does not verify.
+	CheckRecord(*catalogv1.Record) error
+	Roster() tree.Roster
 }
 
-// New returns a Deliverer for a site. Its AskProgress must be set before the first delivery.
-func New(site *local.Site, h *history.History, s *source.Finder) *Deliverer {
-	return &Deliverer{Site: site, history: h, Source: s, Heavy: work.NewHeavy()}
+// Queue has the refs that must be compared with their records.
+type Queue interface {
+	Add(work.Key)
+	Later(work.Key, time.Duration)
+	Failures(work.Key) int
+}
+
+// Deliverer changes tags in this site's registry. It owns the turn of the sets of tags that move together.
+type Deliverer struct {
+	Config   *config.Config
+	Registry *local.Registry
+	Store    naming.Store
+	Desired  *desired.View
+	Refs     *refs.Table
+	Source   source.Source
+	Node     Node
+	Queue    Queue
+	// MergeInput returns what is known of a ref whose tag shows a digest.
+	MergeInput func(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
+	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
+	Has func(ctx context.Context, repo, digest string) bool
+	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
+	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
+	Heavy       work.Heavy // bounds the large manifests in memory
+	Underway    *Underway
+
+	Counts *metrics.Counts
+	Events *events.Log
+	Tracer spans.Tracer
+	Logger *slog.Logger
+
+	sets moveSets
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
 // tag shows now. After an interruption at any point it can be called again.
-func (dr *Deliverer) Deliver(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string) error {
-	ctx, done := dr.Kept.Delivering(ctx, ref)
-	defer done()
-	if !dr.Kept.Has(dr.Node.Catalog(), ref) {
-		return causes.ErrChanged
-	}
-	dr.Progress.Update(ref, func(p *treev1.PendingRef) { begin(p, rec, ours) }, true)
-	err := dr.deliver(ctx, ref, rec, ours)
-	if errors.Is(context.Cause(ctx), local.ErrUnkept) {
-		return causes.ErrChanged
-	}
-	return err
+func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error {
+	m := dr.newMove(rec, ours, time.Now())
+	return dr.Refs.WhileKept(ctx, m.ref, func(ctx context.Context) error {
+		dr.Refs.Begin(m.ref, rec.GetRevision(), ours)
+		return dr.moveAlone(ctx, m, "")
+	})
 }
 
-// begin reports that a delivery begins. Why the last attempt failed stays until it ends, but why the tag was left as it
-// is no longer holds.
-func begin(p *treev1.PendingRef, rec *catalogv1.Record, ours string) {
-	if p.Attempts == 0 && p.State != "delivering" {
-		p.Reason, p.Trouble = "", nil
+// Remove deletes the tag of a deleted record. The tag showed ours at a time.
+func (dr *Deliverer) Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error {
+	rollout, back := strings.CutPrefix(rec.GetPublishedBy(), "rollout/")
+	if !back {
+		rollout = ""
 	}
-	p.Revision, p.State, p.Digest, p.NextAttempt, p.Ahead = rec.GetRevision(), "delivering", ours, nil, false
+	return dr.moveAlone(ctx, dr.newMove(rec, ours, seenAt), rollout)
 }
 
-func (dr *Deliverer) deliver(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string) error {
-	began := time.Now()
-	d := newDelivery(dr, ref, rec, ours)
-	if err := d.carryOut(ctx); err != nil {
+// Trim removes a tag that this site delivered, since the group keeps newer ones. No hold keeps its content,
+// which can be fetched again.
+func (dr *Deliverer) Trim(ctx context.Context, rec *catalogv1.Record) error {
+	ref := catalog.RefOf(rec)
+	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}
-	digest := rec.GetTarget().GetDigest()
-	dr.LacksLayers.Note(ref, catalog.TagDigest(rec), d.older, time.Now())
-	dr.Counts.Delivered(began)
-	dr.Events.Normal("Delivered", ref.String(), fmt.Sprintf("%s, revision %d", digest, rec.GetRevision()))
-	return dr.MarkDelivered(ref, rec, began)
+	dr.Events.Normal("Trimmed", ref.String(), "newer tags are kept")
+	return dr.Refs.Trimmed(ref, rec.GetRevision())
 }

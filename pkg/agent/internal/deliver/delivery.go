@@ -7,17 +7,14 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -38,7 +35,7 @@ type delivery struct {
 	ours        string // the digest that the tag showed before
 	holdOnly    bool   // put the target under a hold, and leave the tag as it is
 	recheckHold bool   // ask the registry whether the hold exists
-	// start is called before the tag moves, if others move together with it; else nil.
+	// start is called before the tag moves, and waits for the tags that move together with it.
 	start func(context.Context) error
 
 	// What lies under the record, by digest.
@@ -79,7 +76,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 }
 
 func (d *delivery) attempt(ctx context.Context) (err error) {
-	d.site.Receipts.Note(d.ref, d.rec.GetTarget().GetDigest(), nil)
+	d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), nil)
 	if err := d.gather(ctx); err != nil {
 		return err
 	}
@@ -96,9 +93,10 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 	return err
 }
 
-func (d *delivery) purpose(root string) *transferv1.Purpose {
-	return &transferv1.Purpose{
-		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.rec.GetRevision(), Root: root,
+// request returns the request to a source for a digest under a root of the record.
+func (d *delivery) request(root, digest string) transfer.Request {
+	return transfer.Request{
+		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.rec.GetRevision(), Root: root, Digest: digest,
 	}
 }
 
@@ -131,7 +129,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			g.Go(func() error {
 				err := d.step(gctx, step)
 				if err == nil {
-					d.clearRefused()
+					d.site.Refs.ClearRefused(d.ref)
 				}
 				return err
 			})
@@ -205,14 +203,7 @@ func (d *delivery) countPresent() error {
 
 func (d *delivery) setBytesLeft(n int64) {
 	d.bytesLeft.Store(n)
-	d.site.Progress.Update(d.ref, func(p *treev1.PendingRef) { p.BytesLeft = n }, false)
-}
-
-// clearRefused notes that the registry accepts content again.
-func (d *delivery) clearRefused() {
-	if d.site.Progress.Get(d.ref).GetRefused() {
-		d.site.Progress.Update(d.ref, func(p *treev1.PendingRef) { p.Refused = false }, false)
-	}
+	d.site.Refs.SetBytesLeft(d.ref, n)
 }
 
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
@@ -245,60 +236,15 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		if d.holdOnly {
 			return d.putHold(ctx)
 		}
-		if d.start != nil {
-			if err := d.start(ctx); err != nil {
-				return err
-			}
+		if err := d.start(ctx); err != nil {
+			return err
 		}
-		ctx, span := d.site.Tracer.Start(ctx, local.SpanTag)
+		ctx, span := d.site.Tracer.Start(ctx, spans.Tag)
 		err := d.putTag(ctx)
-		d.site.EndSpan(ctx, span, d.ref, err)
+		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		return err
 	}
 	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)
-}
-
-// putTag moves the tag, unless it changed since this delivery began. It stores the intent first, so that
-// after a crash the agent does not take its own work for a push.
-func (d *delivery) putTag(ctx context.Context) error {
-	digest := d.rec.GetTarget().GetDigest()
-	now, err := d.site.Observe(ctx, d.ref)
-	if err != nil {
-		return err
-	}
-	if now == digest { // also if another worker was faster, or the set of this tag would be put back
-		return nil
-	}
-	if now != d.ours {
-		return fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, now)
-	}
-	m, err := d.manifest(ctx, digest)
-	if err != nil {
-		return err
-	}
-	st, known, err := d.site.Store.RefState(d.ref.String())
-	if err != nil {
-		return err
-	}
-	before, back := d.site.PastFreezes(d.rec, d.ours)
-	if f, _ := d.site.Frozen(d.rec); f != nil && !(back && before == digest) && !(known && st.Base == digest) {
-		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
-	}
-	snap := d.site.Node.Catalog()
-	if st = local.ForEpoch(snap, st); st.Existing {
-		st.Base, st.Existing = now, false // now the digest from before the agent is known
-	}
-	st.Intent, st.IntentRevision = digest, local.RevisionIn(snap, d.rec)
-	st.Epoch, st.At = snap.Position().GetEpoch(), time.Now()
-	if err := d.site.Store.PutRefState(d.ref.String(), st); err != nil {
-		return err
-	}
-	began := time.Now()
-	if err := d.site.Registry.PutManifest(ctx, d.ref.Repository, d.ref.Tag, m); err != nil {
-		return err
-	}
-	d.site.TagTime.Add(time.Since(began))
-	return d.site.Store.MarkManifests(d.ref.Repository, store.Held, digest)
 }
 
 // forgetMissing reports whether the registry refused a manifest because content under it is missing. It then
@@ -316,7 +262,7 @@ func (d *delivery) forgetMissing(err error) bool {
 // this site does not subscribe to.
 func (d *delivery) asSparseError(err error) error {
 	var re *registry.Error
-	if d.site.Wants.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &re) || len(re.Missing) == 0 {
+	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &re) || len(re.Missing) == 0 {
 		return err
 	}
 	for _, digest := range re.Missing {

@@ -42,7 +42,7 @@ func (d *delivery) findForeign(ctx context.Context) error {
 			d.absentForeign[digest] = true
 			continue
 		}
-		has, err := d.site.Source.FindForeign(ctx, d.purpose(d.rootOf[digest]), digest)
+		has, err := d.site.Source.Has(ctx, d.request(d.rootOf[digest], digest))
 		if err != nil && !errors.As(err, &d.older) {
 			return fmt.Errorf("foreign layer: %w", err)
 		}

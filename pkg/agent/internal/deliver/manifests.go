@@ -3,7 +3,6 @@ package deliver
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -13,30 +12,31 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // maxManifestBytes bounds the Content of manifests that a delivery keeps in memory. The rest is read from the
 // cache when it is put.
 const maxManifestBytes = 1 << 20
 
-// gather reads all manifests under the record: from the cache, from this registry, or from other sites.
+// gather reads all manifests under the record.
 func (d *delivery) gather(ctx context.Context) (err error) {
-	ctx, span := d.site.Tracer.Start(ctx, local.SpanGather)
+	ctx, span := d.site.Tracer.Start(ctx, spans.Gather)
 	defer func() {
 		if err != nil || d.askedPeers.Load() || !d.holdOnly {
-			d.site.EndSpan(ctx, span, d.ref, err)
+			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
-	all := local.Roots(d.rec)
+	all := desired.Roots(d.rec)
 	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
 	err = work.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
 		found[i], err = d.gatherRoot(ctx, all[i])
-		if InvalidContent(err) {
+		if source.InvalidContent(err) {
 			errs[i], err = err, nil
 		}
 		return err
@@ -73,7 +73,7 @@ func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (
 		return nil, err
 	}
 	defer done()
-	err = d.site.Wants.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+	err = d.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 		size := int64(len(m.Content))
 		if d.manifestBytes.Add(size) > maxManifestBytes {
 			d.manifestBytes.Add(-size)
@@ -86,19 +86,13 @@ func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (
 	return found, err
 }
 
-// read returns a manifest under a root: from the cache, from this registry, or from other sites.
+// read returns a manifest under a root.
 func (d *delivery) read(ctx context.Context, root, digest string) (registry.Manifest, error) {
-	m, err := d.site.Store.Manifest(digest)
-	if errors.Is(err, store.ErrNotFound) {
-		if has, herr := d.site.Store.MayHold(d.ref.Repository, digest); herr == nil && has {
-			m, err = d.site.Source.LocalManifest(ctx, d.ref.Repository, digest)
-		}
-	}
-	if err != nil {
+	m, err := d.site.Source.Manifest(ctx, d.request(root, digest))
+	if m.Fetched {
 		d.askedPeers.Store(true)
-		m, err = d.site.Source.ManifestFromPeers(ctx, d.purpose(root), digest)
 	}
-	return registry.Manifest(m), err
+	return m.Manifest, err
 }
 
 // manifest returns a gathered manifest with its Content.
@@ -126,7 +120,7 @@ func (d *delivery) add(root string, found []parsedManifest, sizes map[string]int
 	}
 	for _, m := range found {
 		rm := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
-		d.site.NoteSubject(d.ref.Repository, rm.Subject)
+		d.site.Registry.NoteSubject(d.ref.Repository, rm.Subject)
 		for _, c := range m.Children {
 			rm.Children = append(rm.Children, c.GetDigest())
 		}

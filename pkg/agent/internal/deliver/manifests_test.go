@@ -7,9 +7,10 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/parttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -19,11 +20,9 @@ import (
 // they are put.
 func TestGather_KeepsFewBytes(t *testing.T) {
 	t.Parallel()
-	s, err := store.Open(store.Config{Dir: t.TempDir(), SpoolBytes: 1 << 20})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = s.Close() })
+	state := parttest.New(t, agenttest.City())
+	s := state.Store
+	dr := &Deliverer{Desired: state.Desired, Source: &source.Local{Store: s}, Heavy: work.NewHeavy()}
 	put := func(m map[string]any) map[string]any {
 		t.Helper()
 		m["schemaVersion"], m["mediaType"] = 2, registry.MediaTypeOCIIndex
@@ -46,11 +45,10 @@ func TestGather_KeepsFewBytes(t *testing.T) {
 	}
 	index := put(map[string]any{"manifests": children})
 
-	site := &local.Site{Store: naming.Store{Store: s, Name: func(repo string) string { return repo }}}
 	rec := &catalogv1.Record{Repository: "app", Tag: "1", Target: &catalogv1.Descriptor{
 		MediaType: registry.MediaTypeOCIIndex, Digest: index["digest"].(string), Size: int64(index["size"].(int)),
 	}}
-	d := newDelivery(New(site, nil, source.New(site)), catalog.RefOf(rec), rec, "")
+	d := newDelivery(dr, catalog.RefOf(rec), rec, "")
 	if err := d.gather(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -68,7 +69,7 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 		for len(digests) > 0 {
 			n, err := d.listSome(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
-				d.site.ReportError("ReferrersNotListed", d.ref.String(), words.Count(len(digests), "referrer")+" can't be listed: ", err)
+				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), words.Count(len(digests), "referrer")+" can't be listed: ", err)
 				break
 			}
 			if err != nil {
@@ -104,7 +105,7 @@ func (d *delivery) listSome(ctx context.Context, subject string, digests []strin
 // invalid. It reports whether the error is about one.
 func (d *delivery) leaveOutReferrer(root string, err error) bool {
 	i := slices.IndexFunc(d.rec.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
-	if i < 0 || root == d.rec.GetTarget().GetDigest() || !InvalidContent(err) {
+	if i < 0 || root == d.rec.GetTarget().GetDigest() || !source.InvalidContent(err) {
 		return false
 	}
 	d.rec = proto.CloneOf(d.rec)
@@ -119,9 +120,4 @@ func (d *delivery) leaveOutReferrer(root string, err error) bool {
 func (d *delivery) leaveOutWrongSize(err error) bool {
 	var size *causes.SizeError
 	return errors.As(err, &size) && d.leaveOutReferrer(d.rootOf[size.Blob], err)
-}
-
-// InvalidContent reports whether an error means that content is invalid, wherever it is read.
-func InvalidContent(err error) bool {
-	return !errors.As(err, new(*registry.Error)) && (errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest))
 }

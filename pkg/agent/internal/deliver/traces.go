@@ -1,18 +1,18 @@
 package deliver
 
 import (
-	"cmp"
 	"context"
-	"maps"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // Ways in which a blob came into a repository.
@@ -26,38 +26,38 @@ const (
 func (dr *Deliverer) traceRemoval(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, do func(context.Context) error,
 ) error {
-	if dr.Tracer == nil {
+	if dr.Tracer.Tracer == nil {
 		return do(ctx)
 	}
-	raw, _ := dr.Record(ref)
-	from := tracing.From{Parent: local.TraceCause(raw, rec, dr.Config.Group, ours)}
-	ctx, span := dr.Tracer.StartFrom(ctx, local.SpanRemove, from)
-	local.DescribeRecord(span, ref, rec)
+	raw, _ := dr.Desired.Record(ref)
+	from := tracing.From{Parent: spans.Cause(raw, rec, dr.Config.Group, ours)}
+	ctx, span := dr.Tracer.StartFrom(ctx, spans.Remove, from)
+	spans.DescribeRecord(span, ref, rec)
 	span.Text(tracing.Digest, ours)
 	err := do(ctx)
-	dr.EndSpan(ctx, span, ref, err)
+	dr.Tracer.EndSpan(ctx, span, ref, err)
 	return err
 }
 
 // traceDelivery starts the span of a delivery. Its parent is the publish that caused it. A repair of content
 // that the registry lost gets its own trace with a link to the publish.
 func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
-	if dr.Tracer == nil {
+	if dr.Tracer.Tracer == nil {
 		return ctx, nil
 	}
-	from, name := tracing.From{Parent: d.rec.GetTraceparent()}, local.SpanDeliver
+	from, name := tracing.From{Parent: d.rec.GetTraceparent()}, spans.Deliver
 	if d.holdOnly {
-		name = local.SpanHold
+		name = spans.Hold
 	} else {
-		raw, _ := dr.Record(d.ref)
-		from.Parent = local.TraceCause(raw, d.rec, dr.Config.Group, d.ours)
+		raw, _ := dr.Desired.Record(d.ref)
+		from.Parent = spans.Cause(raw, d.rec, dr.Config.Group, d.ours)
 	}
 	if dr.hadBefore(d) {
-		from, name = tracing.From{Link: d.rec.GetTraceparent(), Anew: true}, local.SpanRepair
+		from, name = tracing.From{Link: d.rec.GetTraceparent(), Anew: true}, spans.Repair
 	}
 	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
-	local.DescribeRecord(span, d.ref, d.rec)
-	span.Number(tracing.Attempt, int64(dr.Queue.Failures(work.Key{Repository: d.ref.Repository, Tag: d.ref.Tag}))+1)
+	spans.DescribeRecord(span, d.ref, d.rec)
+	span.Number(tracing.Attempt, int64(dr.Queue.Failures(work.KeyOf(d.ref)))+1)
 	return ctx, span
 }
 
@@ -65,12 +65,12 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 func (dr *Deliverer) hadBefore(d *delivery) bool {
 	digest := d.rec.GetTarget().GetDigest()
 	if d.holdOnly {
-		held, err := dr.HasHold(d.ref.Repository, digest)
+		held, err := dr.Registry.HasHold(d.ref.Repository, digest)
 		return err == nil && held
 	}
-	st, known, err := dr.Store.RefState(d.ref.String())
-	return err == nil && known && st.Base == digest &&
-		local.ForEpoch(dr.Node.Catalog(), st).BaseRevision == d.rec.GetRevision()
+	st, err := dr.Refs.Stored(d.ref)
+	return err == nil && st.Base == digest &&
+		st.In(dr.Desired.Catalog()).BaseRevision == d.rec.GetRevision()
 }
 
 // endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
@@ -80,43 +80,34 @@ func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) 
 		return
 	}
 	span.Number(tracing.Present, max(0, d.present))
-	d.site.EndSpan(ctx, span, d.ref, err)
+	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 }
 
 // traceBlob is pushBlob in a span.
 func (d *delivery) traceBlob(ctx context.Context, s reconcile.Step) error {
-	ctx, span := d.site.Tracer.Start(ctx, local.SpanBlob)
+	ctx, span := d.site.Tracer.Start(ctx, spans.Blob)
 	err := d.asSizeError(s.Digest, d.pushBlob(ctx, s, span))
-	d.site.EndSpan(ctx, span, d.ref, err)
+	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 	return err
 }
 
-// trace adds to a span how a blob came into the repository, and how many bytes each site sent.
-func (f *fetchSource) trace(span *tracing.Span, mounted bool) {
+// describeBlob adds to a span how a blob came into the repository, and how many bytes each site sent.
+func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched bool, sent map[string]int64) {
 	if !span.Recorded() {
 		return
 	}
-	span.Text(tracing.Blob, f.req.Digest)
-	span.Number(tracing.Size, f.req.Size)
-	f.mu.Hold()
-	flight := f.flight
-	f.mu.Unlock()
+	span.Text(tracing.Blob, req.Digest)
+	span.Number(tracing.Size, req.Size)
 	switch {
 	case mounted:
 		span.Text(tracing.How, howMounted)
 		return
-	case flight == nil && f.passed == nil:
+	case !fetched:
 		span.Text(tracing.How, howPresent)
 		return
 	}
 	span.Text(tracing.How, howFetched)
-	sent := f.passed
-	if sent == nil {
-		sent = flight.Gave()
-	}
-	sites := slices.SortedFunc(maps.Keys(sent), func(x, y string) int {
-		return cmp.Or(cmp.Compare(sent[y], sent[x]), cmp.Compare(x, y))
-	})
+	sites := refs.BySize(sent)
 	counts := make([]int64, len(sites))
 	for i, s := range sites {
 		counts[i] = sent[s]

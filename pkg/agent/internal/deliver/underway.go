@@ -4,15 +4,15 @@ import (
 	"sync"
 )
 
-// underway are the deliveries in progress. No tag leads to their content before they end, which can take
+// Underway has the deliveries in progress. No tag leads to their content before they end, which can take
 // days, so the garbage collection must be told of it.
-type underway struct {
+type Underway struct {
 	mu         sync.Mutex
 	deliveries map[*delivery]bool
 }
 
 // add adds a delivery whose manifests are gathered. The caller must call done when it ends.
-func (u *underway) add(d *delivery) (done func()) {
+func (u *Underway) add(d *delivery) (done func()) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.deliveries == nil {
@@ -27,7 +27,7 @@ func (u *underway) add(d *delivery) (done func()) {
 }
 
 // AddDigests adds to keep all digests that deliveries put into a repository.
-func (u *underway) AddDigests(repo string, keep map[string]bool) {
+func (u *Underway) AddDigests(repo string, keep map[string]bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for d := range u.deliveries {

@@ -13,11 +13,11 @@ func (d *Doctor) checkAccess() Check {
 	const name = "access"
 	t := d.Node.Catalog().Access()
 	switch {
-	case d.Identity != nil && !d.Replayed():
+	case d.Identity != nil && !d.Node.Replayed():
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
 	case !access.Open(t):
 		return ok(name, "roles apply: "+words.Count(len(t.GetBindings()), "binding"))
-	case d.AccessOpenSince().IsZero():
+	case d.Node.AccessOpenSince(d.Identity).IsZero():
 		return ok(name, "without TLS, only users of this machine can call the agent")
 	}
 	return Warn(name, "everybody with a user certificate may do everything",

@@ -6,7 +6,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/internal/login/logintest"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 )
 
 func TestCheckLogin(t *testing.T) {
@@ -17,7 +16,7 @@ func TestCheckLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	d := &Doctor{Site: &local.Site{Login: p}}
+	d := &Doctor{Login: p}
 	if got := d.checkLogin(t.Context()); len(got) != 1 || got[0].State != CheckOK {
 		t.Errorf("the issuer answers: %+v", got)
 	}
@@ -25,7 +24,7 @@ func TestCheckLogin(t *testing.T) {
 	if got := d.checkLogin(t.Context()); len(got) != 1 || got[0].State == CheckOK || !strings.Contains(got[0].Fix, "oidc.issuer") {
 		t.Errorf("the issuer is away: %+v", got)
 	}
-	if got := (&Doctor{Site: &local.Site{}}).checkLogin(t.Context()); got != nil {
+	if got := (&Doctor{}).checkLogin(t.Context()); got != nil {
 		t.Errorf("without an issuer: %+v", got)
 	}
 }

@@ -164,7 +164,7 @@ func TestCauses(t *testing.T) {
 			}
 			continue
 		}
-		got := d.Explain(ref, err)
+		got := d.Explainer.Explain(ref, err)
 		if causes.Exact(got) != k.Name {
 			t.Errorf("%v is taken for %q, want %q", err, causes.Exact(got), k.Name)
 		}

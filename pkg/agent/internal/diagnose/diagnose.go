@@ -10,17 +10,28 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
@@ -34,13 +45,36 @@ const (
 
 // Doctor finds out what is wrong with this agent or with a ref.
 type Doctor struct {
-	*local.Site
-	History   *history.History
-	Issuer    *issuer.Issuer
-	Keeper    *keeper.Keeper
-	Overview  *overview.Overview
-	Publisher *publish.Publisher
-	Source    *source.Finder
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Login    *login.Provider  // nil: people can't log in
+	Node     *member.Member
+	Peers    *peers.Peers
+	Faults   *faults.Known
+	Issuer   *issuer.Issuer
+	Overview *overview.Overview
+
+	Registry *local.Registry // nil at a witness
+	Checks   *local.Checks
+	Webhooks *upkeep.Webhooks
+	// Notifications says how the registry's notifications were answered.
+	Notifications *publish.Webhooks
+	// PolledAt returns when a registry without notifications was last compared with the catalog, or zero.
+	PolledAt func() time.Time
+	// SearchMissing finds the repositories that a person must create.
+	SearchMissing func(context.Context)
+	// Existing has the number of images that were in the registry before the agent.
+	Existing *history.Existing
+
+	Desired *desired.View
+	Refs    *refs.Table
+	Content *source.Local
+	Fetcher *transfer.Fetcher
+	Spool   *store.Spool
+	// Compare queues a ref whose tag was found to differ.
+	Compare   func(catalog.Ref)
+	Explainer *causes.Explainer
 
 	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
 	HookWait time.Duration
@@ -141,9 +175,9 @@ var inexact = []string{
 // registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
 // only the check knows what to do.
 func (d *Doctor) registryFailed(name string, err error, fix string) Check {
-	t := d.Explain(catalog.Ref{Repository: local.ScratchRepository, Tag: history.MarkerTag(d.Config.Site)}, err)
+	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: history.MarkerTag(d.Config.Site)}, err)
 	if !slices.Contains(inexact, causes.Exact(t)) {
 		fix = t.GetMend()
 	}
-	return Fail(name, d.Summarize(err), fix).with(err)
+	return Fail(name, d.Explainer.Summarize(err), fix).with(err)
 }

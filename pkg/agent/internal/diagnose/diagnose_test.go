@@ -3,22 +3,27 @@ package diagnose
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // doctorOf returns a doctor that knows only the configuration of its site.
 func doctorOf(cfg *config.Config) *Doctor {
-	d := &Doctor{Site: local.New(cfg, "test", slog.New(slog.DiscardHandler), nil)}
-	d.Address = cfg.Registry.URL
-	return d
+	view, _ := desired.New(cfg, catalog.New().Snapshot)
+	return &Doctor{Config: cfg, Env: env.Real(), Desired: view, Checks: local.NewChecks(), Explainer: &causes.Explainer{
+		Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing(), Address: cfg.Registry.URL,
+	}}
 }
 
 // TestRegistryFailed: doctor explains an error of the registry like why does. If a right is missing, only

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -24,11 +25,11 @@ const lostMajority = `"A group that lost its majority for good" in docs/operatio
 // checkSettings checks whether this site's configuration matches what the group agreed on.
 func (d *Doctor) checkSettings() Check {
 	const name = "group's settings"
-	if !d.Replayed() || d.Node.Catalog().Settings() == nil {
+	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
 		return Warn(name, "the group's settings are not known here yet",
 			"wait until the group has a root, then check again")
 	}
-	if key := d.DifferentSetting(); key != "" {
+	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
 		return Fail(name, "this site's configuration differs from the group's settings in "+key,
 			"set "+key+" to the same in the configuration of all members, and restart them")
 	}
@@ -39,7 +40,7 @@ func (d *Doctor) checkSettings() Check {
 func (d *Doctor) checkMembership() Check {
 	const name = "membership"
 	if d.Node.Removed() {
-		return Fail(name, d.RemovedReason(), fmt.Sprintf("run fanoutctl member add %s %s at a member",
+		return Fail(name, d.Node.RemovedReason(), fmt.Sprintf("run fanoutctl member add %s %s at a member",
 			d.Config.Site, d.Config.Raft.Advertise))
 	}
 	if why := d.Node.Estranged(); why != "" {
@@ -79,7 +80,7 @@ func (d *Doctor) checkEpoch() Check {
 	}
 	var other []string
 	for _, g := range d.Node.Health().Groups {
-		if d.OtherHistory(g) {
+		if d.Node.OtherHistory(g) {
 			other = append(other, g.GetGroup())
 		}
 	}

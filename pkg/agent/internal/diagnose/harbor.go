@@ -12,10 +12,11 @@ import (
 
 	"github.com/fanout-io/fanout/internal/harborrights"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 const (
@@ -35,7 +36,7 @@ const (
 func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
-	client, err := d.Keeper.Harbor()
+	client, err := d.Webhooks.Harbor()
 	if client == nil && err == nil {
 		return nil
 	}
@@ -50,7 +51,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err != nil {
 		return []Check{Unknown(rightsInHarbor, "Harbor does not tell its version: "+words.Error(err))}
 	}
-	command, rights := d.HarborSetup(false), harborrights.For(version, d.Config.Webhook.URL != "")
+	command, rights := d.Explainer.HarborSetup(false), harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
 	if err := harborrights.Check(version); err != nil {
 		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
@@ -125,7 +126,7 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 		return Unknown(name, "Harbor shows the agent no project")
 	}
 	if d.Config.Webhook.URL != "" {
-		if err := d.Keeper.EnsureWebhooks(ctx, true); err != nil {
+		if err := d.Webhooks.Ensure(ctx, true); err != nil {
 			return Warn(name, "the agent can't give all projects a webhook, so "+lacks+": "+words.Error(err), fix)
 		}
 		arrives, untested := d.webhookArrives(ctx)
@@ -134,7 +135,7 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 			return ok(name, fmt.Sprintf("each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s", d.Config.Webhook.URL, untested))
 		case !arrives:
 			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+lacks,
-				"let Harbor's containers reach that address, or set another one with: "+d.HarborSetup(true)+" --webhook ADDRESS")
+				"let Harbor's containers reach that address, or set another one with: "+d.Explainer.HarborSetup(true)+" --webhook ADDRESS")
 		}
 		return ok(name, "each project reports its pushes to "+d.Config.Webhook.URL)
 	}
@@ -143,7 +144,7 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 	case err != nil:
 		return Warn(name, "the account may not see whether each project has one", fix)
 	case len(without) > 0:
-		return Warn(name, fmt.Sprintf("missing in %s, so %s", keeper.NameSome(without), lacks), fix)
+		return Warn(name, fmt.Sprintf("missing in %s, so %s", upkeep.NameSome(without), lacks), fix)
 	}
 	return ok(name, "each project has one")
 }
@@ -151,21 +152,21 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 // webhookArrives reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for
 // that one. If it can't push, untested says why: another check reports that, as it does a refused webhook.
 func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested string) {
-	began, hooks := time.Now(), &d.Publisher.Webhooks
+	began, hooks := time.Now(), d.Notifications
 	if hooks.AcceptedSince(began.Add(-hookRecent)) {
 		return true, ""
 	}
-	if d.Shadows(local.ScratchRepository) {
+	if d.Desired.Shadows(registry.ScratchRepository) {
 		return false, "the agent pushes nothing in shadow mode"
 	}
-	tag, manifest := history.MarkerTag(d.Config.Site), history.OwnManifest("io.fanout.doctor", d.Config.Site)
-	if d.History.PutOwnManifest(ctx, local.ScratchRepository, tag, manifest) != nil {
+	tag, manifest := history.MarkerTag(d.Config.Site), local.OwnManifest("io.fanout.doctor", d.Config.Site)
+	if d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, tag, manifest) != nil {
 		return false, "the agent's test push failed"
 	}
 	wait, cancel := context.WithTimeout(ctx, cmp.Or(d.HookWait, HookWait))
 	defer cancel()
 	arrives = hooks.Arrive(wait, began) || hooks.Refusal().Count > 0
 	// If this fails, the tag stays until the next doctor, as the check of rights reports.
-	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), local.ScratchRepository, tag)
+	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), registry.ScratchRepository, tag)
 	return arrives, ""
 }

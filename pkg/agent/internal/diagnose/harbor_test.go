@@ -21,8 +21,8 @@ func TestHarborSetup(t *testing.T) {
 			cfg.Fabric.Parents = []string{tt.parent}
 		}
 		d := doctorOf(cfg)
-		d.ConfigFile = tt.path
-		if got, want := d.HarborSetup(false), "fanoutctl harbor setup --url "+url+tt.want; got != want {
+		d.Explainer.ConfigFile = tt.path
+		if got, want := d.Explainer.HarborSetup(false), "fanoutctl harbor setup --url "+url+tt.want; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 )
 
@@ -25,7 +26,7 @@ func (d *Doctor) checkConfig() []Check {
 		if cfg, err := d.File.Load(); err != nil {
 			checks = append(checks, Warn(name, "the agent would not start again: "+words.FirstLine(err.Error()),
 				"correct the file, and check it with fanoutd --check"))
-		} else if d.NeedsRestart(cfg) {
+		} else if setup.NeedsRestart(d.Config, cfg) {
 			checks = append(checks, Warn(name, "the file has changed since the agent started", "restart the agent"))
 		}
 	}
@@ -33,7 +34,7 @@ func (d *Doctor) checkConfig() []Check {
 		checks = append(checks, Warn(name, "this version ignores "+strings.Join(keys, ", "),
 			"remove these keys from the file"))
 	}
-	for _, w := range local.Warnings(d.Config) {
+	for _, w := range setup.Warnings(d.Config) {
 		checks = append(checks, Warn(name, w.Problem, w.Fix))
 	}
 	if len(checks) == 0 {
@@ -44,7 +45,7 @@ func (d *Doctor) checkConfig() []Check {
 
 // withFaults adds a failed check for each fault, and removes the successful checks of the same name.
 func (d *Doctor) withFaults(checks []Check) []Check {
-	for _, f := range d.Faults() {
+	for _, f := range d.Faults.All() {
 		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == f.Of && c.State == CheckOK })
 		checks = append(checks, Fail(f.Of, f.Text, f.Fix))
 	}
@@ -144,13 +145,13 @@ func (d *Doctor) checkDisk() Check {
 	const name = "disk"
 	dir := d.Config.DataDir
 	if err := d.Node.DiskTrouble(); err != nil {
-		return Fail(name, "the raft log can't be written: "+d.Summarize(err), "free space on the disk of "+dir)
+		return Fail(name, "the raft log can't be written: "+d.Explainer.Summarize(err), "free space on the disk of "+dir)
 	}
 	left, known := local.FreeSpace(d.Env, dir)
 	if !known {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
-	used, limit := d.Store.Spool().Usage()
+	used, limit := d.Spool.Usage()
 	text := fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, words.Bytes(left), words.Bytes(used),
 		words.Bytes(limit))
 	switch {

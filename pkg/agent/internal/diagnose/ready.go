@@ -27,11 +27,11 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	if d.Registry == nil {
 		return r // a witness receives nothing
 	}
-	r.Rate = d.Source.Fetcher.LinkRate()
+	r.Rate = d.Fetcher.LinkRate()
 	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
-	r.MixedSeconds = d.TagTime.Get().Seconds() * float64((len(needs)+work.ParallelSteps-1)/work.ParallelSteps)
+	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+work.ParallelSteps-1)/work.ParallelSteps)
 	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}
-	if d.Embedded != nil {
+	if d.Config.Registry.Type == "embedded" {
 		checks = append(checks, d.registrySpace(needs))
 	}
 	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
@@ -63,9 +63,9 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 			largest = max(largest, n.GetLargest())
 		}
 	}
-	used, limit := d.Store.Spool().Usage()
+	used, limit := d.Spool.Usage()
 	if largest > limit {
-		largest = d.Store.Spool().WindowRoom(largest)
+		largest = d.Spool.WindowRoom(largest)
 	}
 	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
@@ -104,7 +104,7 @@ func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
 func (d *Doctor) quotas(ctx context.Context, needs []*adminv1.Need) []Check {
 	want, in := map[string]int64{}, map[string]string{}
 	for _, n := range needs {
-		project := d.ProjectHere(n.GetRepository())
+		project := d.Explainer.ProjectHere(n.GetRepository())
 		want[project] += max(n.GetCounted(), n.GetBytes())
 		in[project] = n.GetRepository()
 	}
@@ -125,7 +125,7 @@ func (d *Doctor) quota(ctx context.Context, project, repo string, want int64) Ch
 	case errors.Is(err, registry.ErrDenied), errors.Is(err, registry.ErrUnauthorized):
 		return Unknown(name, "this account may not read it; docs/install.md#harbor describes the right for it")
 	case err != nil:
-		return Unknown(name, d.Summarize(err))
+		return Unknown(name, d.Explainer.Summarize(err))
 	case q.Limit < 0:
 		return ok(name, words.Bytes(q.Used)+" are used; there is no limit")
 	}

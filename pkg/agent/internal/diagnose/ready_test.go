@@ -7,6 +7,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -32,7 +33,7 @@ func TestReadiness_Quota(t *testing.T) {
 		}
 		h.SetProject("prod", harbortest.Project{Quota: 1 << 20})
 		d := doctorOf(&config.Config{})
-		d.Registry = c
+		d.Registry = &local.Registry{Client: c}
 		return d.quotas(t.Context(), needs)
 	}
 	for _, c := range []struct {

@@ -12,15 +12,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -37,11 +35,11 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 	if err := d.Registry.Ping(ctx); err != nil {
 		return []Check{d.registryFailed("registry", err, fixLogin)}
 	}
-	if d.Shadows(local.ScratchRepository) {
+	if d.Desired.Shadows(registry.ScratchRepository) {
 		return []Check{ok("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
 			"which changes nothing")}
 	}
-	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(history.EmptyLayer)}
+	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
 	return append([]Check{ok("registry", "it answers and accepts the credentials")}, r.check(ctx)...)
 }
 
@@ -53,12 +51,12 @@ type rights struct {
 }
 
 func (r *rights) check(ctx context.Context) []Check {
-	grant := "let the account push and pull in " + local.ScratchRepository +
+	grant := "let the account push and pull in " + registry.ScratchRepository +
 		" and in all repositories that are delivered"
 	if r.Config.Registry.Type == registry.TypeHarbor {
-		grant = asAdministrator + r.HarborSetup(false)
+		grant = asAdministrator + r.Explainer.HarborSetup(false)
 	}
-	manifest := history.OwnManifest("io.fanout.doctor", r.Config.Site)
+	manifest := local.OwnManifest("io.fanout.doctor", r.Config.Site)
 	steps := []struct {
 		name, done string
 		try        func() error
@@ -67,7 +65,7 @@ func (r *rights) check(ctx context.Context) []Check {
 	}{
 		{"registry: push a blob", "a blob was uploaded", func() error { return r.push(ctx) }, grant, true},
 		{"registry: push a manifest", "a manifest was pushed with a tag", func() error {
-			return r.History.PutOwnManifest(ctx, local.ScratchRepository, r.tag, manifest)
+			return r.Registry.PutOwnManifest(ctx, registry.ScratchRepository, r.tag, manifest)
 		}, grant + "; no rule may make its tags immutable", true},
 		{"registry: read", "the manifest and the blob were read back unchanged",
 			func() error { return r.read(ctx, manifest) }, grant, false},
@@ -79,7 +77,7 @@ func (r *rights) check(ctx context.Context) []Check {
 		switch {
 		case err == nil:
 			out = append(out, ok(s.name, s.done))
-		case r.MustCreate(err):
+		case r.Explainer.MustCreate(err):
 			return append(out, r.pushMissing(ctx, s.name, err))
 		default:
 			out = append(out, r.registryFailed(s.name, err, s.fix))
@@ -92,19 +90,19 @@ func (r *rights) check(ctx context.Context) []Check {
 }
 
 func (r *rights) push(ctx context.Context) error {
-	if err := r.Registry.EnsureRepository(ctx, local.ScratchRepository); err != nil {
+	if err := r.Registry.EnsureRepository(ctx, registry.ScratchRepository); err != nil {
 		return err
 	}
-	_, err := r.Registry.PushBlob(ctx, local.ScratchRepository, registry.DigestOf(r.blob), history.InMemory(r.blob))
+	_, err := r.Registry.PushBlob(ctx, registry.ScratchRepository, registry.DigestOf(r.blob), local.InMemory(r.blob))
 	return err
 }
 
 func (r *rights) read(ctx context.Context, m registry.Manifest) error {
-	if _, err := r.Registry.Manifest(ctx, local.ScratchRepository, m.Digest); err != nil {
+	if _, err := r.Registry.Manifest(ctx, registry.ScratchRepository, m.Digest); err != nil {
 		return err
 	}
 	digest := registry.DigestOf(r.blob)
-	rc, err := r.Registry.OpenBlob(ctx, local.ScratchRepository, digest, 0, -1)
+	rc, err := r.Registry.OpenBlob(ctx, registry.ScratchRepository, digest, 0, -1)
 	if err != nil {
 		return err
 	}
@@ -120,7 +118,7 @@ func (r *rights) read(ctx context.Context, m registry.Manifest) error {
 }
 
 func (r *rights) findTag(ctx context.Context) error {
-	for tag, err := range r.Registry.Tags(ctx, local.ScratchRepository) {
+	for tag, err := range r.Registry.Tags(ctx, registry.ScratchRepository) {
 		if err != nil {
 			return err
 		}
@@ -128,7 +126,7 @@ func (r *rights) findTag(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", local.ScratchRepository, r.tag)
+	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", registry.ScratchRepository, r.tag)
 }
 
 func (r *rights) listRepositories(ctx context.Context) Check {
@@ -143,8 +141,8 @@ func (r *rights) listRepositories(ctx context.Context) Check {
 		case !r.Config.Headquarters():
 			return ok(name, "the registry refuses it; only headquarters needs it")
 		case r.Config.Registry.Repositories == "":
-			return Fail(name, r.Summarize(err), fix).with(err) // the registry accepted the credentials before
-		case !r.Publisher.PolledAt().IsZero():
+			return Fail(name, r.Explainer.Summarize(err), fix).with(err) // the registry accepted the credentials before
+		case !r.PolledAt().IsZero():
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")
@@ -158,37 +156,37 @@ func (r *rights) listRepositories(ctx context.Context) Check {
 func (r *rights) deleteTag(ctx context.Context, grant string) Check {
 	const name = "registry: delete a tag"
 	const until = "; until then deletions are not carried out in it"
-	err := r.Registry.DeleteTag(ctx, local.ScratchRepository, r.tag)
+	err := r.Registry.DeleteTag(ctx, registry.ScratchRepository, r.tag)
 	switch {
 	case err == nil:
 		return ok(name, "the tag was deleted again")
 	case errors.Is(err, registry.ErrUnsupported):
-		return Warn(name, r.Summarize(err),
+		return Warn(name, r.Explainer.Summarize(err),
 			"enable deletion in the registry"+until+", and unused content stays").with(err)
 	case r.Config.Registry.Type == registry.TypeHarbor:
-		grant = asAdministrator + r.HarborSetup(false)
+		grant = asAdministrator + r.Explainer.HarborSetup(false)
 	}
 	return r.registryFailed(name, err, grant+until)
 }
 
 // pushMissing is the check of a push that failed because a person must create something first.
 func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check {
-	d.NoteMissing(local.ScratchRepository, err)
-	d.Keeper.SearchMissing(ctx)
-	return Fail(name, d.Summarize(err), d.fixMissing(local.ScratchRepository)).with(err)
+	d.Explainer.NoteMissing(registry.ScratchRepository, err)
+	d.SearchMissing(ctx)
+	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).with(err)
 }
 
 func (d *Doctor) fixMissing(repo string) string {
-	return "create " + d.ToCreate(d.MissingCause(), repo, keeper.MaxSearched) + " in " + d.Address
+	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, upkeep.MaxSearched) + " in " + d.Explainer.Address
 }
 
 // CheckMissing lists what a person must create, unless the check of a push has done so.
 func (d *Doctor) CheckMissing(ctx context.Context) []Check {
-	if len(d.Missing.All()) == 0 {
+	if len(d.Explainer.Missing.All()) == 0 {
 		return nil
 	}
-	d.Keeper.SearchMissing(ctx)
-	if len(d.Missing.All()) == 0 || d.Missing.Has(local.ScratchRepository) {
+	d.SearchMissing(ctx)
+	if len(d.Explainer.Missing.All()) == 0 || d.Explainer.Missing.Has(registry.ScratchRepository) {
 		return nil
 	}
 	return []Check{Fail("registry: repositories",
@@ -206,22 +204,22 @@ func (d *Doctor) CheckNotifications(ctx context.Context) []Check {
 // has a webhook: the first notification comes with the next push.
 func (d *Doctor) CheckWebhooks(set bool) Check {
 	const name = "webhooks"
-	if r := d.Publisher.Webhooks.Refusal(); r.Count > 0 {
+	if r := d.Notifications.Refusal(); r.Count > 0 {
 		return refusedWebhooks(name, r.Since,
 			fmt.Sprintf("%s, the last one because %s", words.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
-	if at := d.Publisher.PolledAt(); !at.IsZero() {
+	if at := d.PolledAt(); !at.IsZero() {
 		what, how := "the registry sends none, so a push is found by the next sweep", ". Let the registry send them to /hooks/distribution"
 		switch {
-		case set && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
+		case set && d.Notifications.AcceptedSince(time.Time{}):
 			what, how = "none has arrived for the last push that a sweep found", ""
 		case set:
 			what, how = "none has arrived yet; the first one comes with the next push", ""
 		case d.Config.Registry.Type == registry.TypeHarbor:
-			how = ". To have them, run: " + d.HarborSetup(false)
+			how = ". To have them, run: " + d.Explainer.HarborSetup(false)
 		}
 		return ok(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s", what, d.Config.Sweep.Interval,
-			overview.FormatTime(local.TimestampOf(at)), how))
+			overview.FormatTime(words.Timestamp(at)), how))
 	}
 	return ok(name, "none was refused lately")
 }
@@ -234,7 +232,7 @@ func refusedWebhooks(name string, since time.Time, what, kind string) Check {
 		fix = publish.CompareSecret
 	}
 	return Warn(name, fmt.Sprintf("refused since %s: %s; pushes are found only by the sweep",
-		overview.FormatTime(local.TimestampOf(since)), what), fix)
+		overview.FormatTime(words.Timestamp(since)), what), fix)
 }
 
 // CheckWebhooksBelow returns a check for each site below this group whose agent refuses webhooks. Only a root knows
@@ -253,7 +251,7 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 // decides about them.
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
-	if n := d.History.Existing.Images.Load(); n > 0 {
+	if n := d.Existing.Images.Load(); n > 0 {
 		return ok(name, view.ExistingText(uint64(n)))
 	}
 	if !d.listed() {
@@ -265,11 +263,10 @@ func (d *Doctor) CheckExisting() Check {
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.
 func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
-	pending := map[string]*treev1.PendingRef{}
-	d.Publisher.Unpublished.AddTo(pending)
+	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
-		if at := d.Publisher.PolledAt(); !at.IsZero() {
-			return ok(name, "all that the registry had at "+overview.FormatTime(local.TimestampOf(at))+" are published; newer ones are not known")
+		if at := d.PolledAt(); !at.IsZero() {
+			return ok(name, "all that the registry had at "+overview.FormatTime(words.Timestamp(at))+" are published; newer ones are not known")
 		}
 		if !d.listed() {
 			return ok(name, "all known pushes are published; newer ones are not known")

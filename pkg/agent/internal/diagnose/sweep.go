@@ -4,9 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -16,20 +15,20 @@ func (d *Doctor) CheckSweep() Check {
 	const name = "sweep"
 	state := d.Checks.State()
 	cost, tags := state.Sweep, "all tags"
-	if state.SweepErr != nil && !keeper.Unlisted(state.SweepErr) {
+	if state.SweepErr != nil && !sweep.Unlisted(state.SweepErr) {
 		tags = "all other tags"
 	}
 	text := "not all tags have been compared with the catalog yet"
 	if !state.Compared.IsZero() {
 		text = fmt.Sprintf("%s were compared with the catalog since %s; the last sweep took %s and %s", tags,
-			overview.FormatTime(local.TimestampOf(state.Compared)), cost.Took.Round(time.Millisecond),
+			overview.FormatTime(words.Timestamp(state.Compared)), cost.Took.Round(time.Millisecond),
 			words.Count(cost.Requests, "request"))
 	}
 	if cost.Sweeps > 1 {
 		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns", cost.Tags, cost.Sweeps)
 	}
 	if err := state.SweepErr; err != nil {
-		t := d.Explain(catalog.Ref{}, err)
+		t := d.Explainer.Explain(catalog.Ref{}, err)
 		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).with(err)
 	}
 	return ok(name, text)
@@ -39,5 +38,5 @@ func (d *Doctor) CheckSweep() Check {
 // may be images and pushes that are not known.
 func (d *Doctor) listed() bool {
 	state := d.Checks.State()
-	return state.Swept() && !keeper.Unlisted(state.SweepErr)
+	return state.Swept() && !sweep.Unlisted(state.SweepErr)
 }

@@ -8,19 +8,20 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
@@ -47,7 +48,7 @@ func (d *Doctor) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	}
 	view := d.Node.Health()
 	for _, h := range resp.GetHops() {
-		v.other[h.GetGroup()] = d.OtherHistory(view.Group(h.GetGroup()))
+		v.other[h.GetGroup()] = d.Node.OtherHistory(view.Group(h.GetGroup()))
 	}
 	v.refused = func(site string) *treev1.Trouble {
 		if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
@@ -202,7 +203,7 @@ func (v *verdict) answer(last *adminv1.WhyHop) (string, string) {
 		return v.because(fmt.Sprintf("%s: %s.", v.missing(), s), cause)
 	}
 	switch last.GetState() {
-	case publish.StateUnpublished:
+	case refs.Unpublished:
 		push := &treev1.PendingRef{Site: site, Digest: last.GetDigest(), Since: last.GetSince(), Trouble: t,
 			Reason: last.GetReason()}
 		return v.because(overview.DescribePush(push)+v.attempts(last)+".", t)

@@ -139,7 +139,7 @@ func TestVerdict(t *testing.T) {
 			sz.Attempts, sz.Since = 1, ago(time.Minute)
 		}},
 		{"drift", func(_, _, sz *adminv1.WhyHop) {
-			missing(sz, "drifted", d.ExplainDrift(ref, "sha256:2"))
+			missing(sz, "drifted", d.Explainer.ExplainDrift(ref, "sha256:2"))
 		}},
 		{"witness", func(_, _, sz *adminv1.WhyHop) { missing(sz, "witness", causes.Witness()) }},
 		{"not-subscribed", func(_, gd, sz *adminv1.WhyHop) {
@@ -192,7 +192,7 @@ func judged(ref catalog.Ref, deleted bool, change func(hq, gd, sz *adminv1.WhyHo
 func TestShowsOther(t *testing.T) {
 	t.Parallel()
 	d := doctorOf(agenttest.City())
-	d.Overview = &overview.Overview{Site: d.Site}
+	d.Overview = overview.New(overview.Deps{Config: d.Config, Desired: d.Desired})
 	for revision, want := range map[uint64]string{6: "waiting", 7: "drifted"} {
 		h := &adminv1.WhyHop{Group: "hq/gd", Site: "gd-a", State: "delivered", Digest: "sha256:1", Revision: revision, Want: 7}
 		if d.showsOther(h); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {

@@ -9,16 +9,17 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -65,15 +66,15 @@ func (d *Doctor) Route(view tree.HealthView, group string) []*treev1.GroupHealth
 func (d *Doctor) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	snap, roster := d.Node.Catalog(), d.Node.Roster()
 	h := &adminv1.WhyHop{
-		Group: d.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: d.Config.Site, Registry: d.Address,
+		Group: d.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: d.Config.Site, Registry: d.Explainer.Address,
 		Revision: snap.Position().GetRevision(), Epoch: snap.Position().GetEpoch(), Live: true,
-		LastContact: local.Now(),
+		LastContact: timestamppb.Now(),
 	}
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
 		h.Parent = roster.Parent
 	}
-	raw, rec := d.Record(ref)
-	p := d.Publisher.PendingHere(ref)
+	raw, rec := d.Desired.Record(ref)
+	p := d.Refs.ToDo(ref)
 	switch {
 	case d.Registry == nil:
 		h.State, h.Trouble = "witness", causes.Witness()
@@ -81,9 +82,9 @@ func (d *Doctor) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop 
 		d.waitHere(h)
 	case p != nil:
 		setPending(h, p)
-		for _, f := range d.Source.Fetcher.Active() {
+		for _, f := range d.Fetcher.Active() {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
-				h.Blob = local.BlobProgress(f)
+				h.Blob = source.BlobProgress(f)
 			}
 		}
 		d.addRegistryProblem(h, ref)
@@ -95,28 +96,28 @@ func (d *Doctor) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop 
 
 // compareRegistry sets what this site's registry has of a ref that counts as delivered.
 func (d *Doctor) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, rec *catalogv1.Record) {
-	if !catalog.Tombstone(rec) && !d.Kept.Has(d.Node.Catalog(), ref) {
+	if !catalog.Tombstone(rec) && !d.Desired.Keeps(ref) {
 		h.State, h.Trouble = "unsubscribed", notKept(d.Config.Group)
 		return
 	}
 	h.State, h.Digest = "delivered", catalog.TagDigest(rec)
-	if st, ok, err := d.Store.RefState(ref.String()); err == nil && ok && st.Receipt != nil &&
+	if st, err := d.Refs.Stored(ref); err == nil && st.Receipt != nil &&
 		st.Receipt.Digest == h.GetDigest() {
-		h.Receipt = &adminv1.Receipt{At: local.TimestampOf(st.Receipt.At), Bytes: st.Receipt.Bytes,
+		h.Receipt = &adminv1.Receipt{At: words.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
 			Sources: st.Receipt.Sources}
 	}
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	shown, err := d.Observe(ctx, ref)
+	shown, err := d.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
-		h.Trouble, h.Reason = d.Explain(ref, err), words.Error(err)
+		h.Trouble, h.Reason = d.Explainer.Explain(ref, err), words.Error(err)
 	case shown != h.GetDigest():
 		h.Digest, h.Reason = shown, overview.DescribeChange(shown)
-		d.Queue.Add(work.Key{Repository: ref.Repository, Tag: ref.Tag})
+		d.Compare(ref)
 	case shown != "":
-		h.Trouble = overview.NoPlatform(d.Config.Site, d.Wants, func() (store.Manifest, error) {
-			return d.Source.LocalManifest(ctx, ref.Repository, shown)
+		h.Trouble = overview.NoPlatform(d.Config.Site, d.Desired.Platforms, func() (store.Manifest, error) {
+			return d.Content.ReadManifest(ctx, ref.Repository, shown)
 		})
 	}
 }
@@ -139,7 +140,7 @@ func (d *Doctor) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", causes.ErrSilent, err)
 	}
-	h.Trouble = d.Explain(ref, err)
+	h.Trouble = d.Explainer.Explain(ref, err)
 }
 
 func waitForRecord(h *adminv1.WhyHop) {
@@ -171,12 +172,12 @@ func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
 func (d *Doctor) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	pos := d.Node.Catalog().Position()
 	h.Revision, h.Epoch = pos.GetRevision(), pos.GetEpoch()
-	raw, rec := d.Record(ref)
+	raw, rec := d.Desired.Record(ref)
 	if d.Registry == nil || raw == nil {
 		return
 	}
 	own := &adminv1.WhyHop{Group: h.GetGroup(), State: "delivered", Digest: catalog.TagDigest(rec)}
-	if p := d.Publisher.PendingHere(ref); p != nil {
+	if p := d.Refs.ToDo(ref); p != nil {
 		setPending(own, p)
 	} else if !d.processed(ref, raw, rec) {
 		d.waitHere(own)
@@ -184,20 +185,20 @@ func (d *Doctor) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	if has := own.State == "delivered" || own.State == "held"; !has && h.GetSite() != d.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
-	h.Site, h.Registry = d.Config.Site, d.Address
+	h.Site, h.Registry = d.Config.Site, d.Explainer.Address
 	h.State, h.Digest, h.Reason = own.State, own.Digest, own.Reason
 	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
-	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, local.Now()
+	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.Now()
 }
 
 // processed reports whether this site has processed a record. If the ref is not pending then, it is delivered.
 func (d *Doctor) processed(ref catalog.Ref, raw, rec *catalogv1.Record) bool {
-	if d.Progress.Reached() >= raw.GetRevision() {
+	if d.Refs.Reached() >= raw.GetRevision() {
 		return true
 	}
-	st, ok, err := d.Store.RefState(ref.String())
-	return err == nil && ok && local.ForEpoch(d.Node.Catalog(), st).BaseRevision >= rec.GetRevision()
+	st, err := d.Refs.Stored(ref)
+	return err == nil && st.Known && st.In(d.Node.Catalog()).BaseRevision >= rec.GetRevision()
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can

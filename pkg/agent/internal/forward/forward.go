@@ -18,10 +18,10 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -39,9 +39,24 @@ const (
 	rootTimeout = 20 * time.Second
 )
 
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	IsRoot() bool
+	Roster() tree.Roster
+	Removed() bool
+	RemovedReason() string
+	Sync(context.Context) error
+	Watch() (changed <-chan struct{}, stop func())
+	WatchHealth() (changed <-chan struct{}, stop func())
+	WatchRoster() (changed <-chan struct{}, stop func())
+}
+
 // Root finds the root of this agent's group.
 type Root struct {
-	*local.Site
+	Config *config.Config
+	Node   Node
+	// Dial returns the connection to another member.
+	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// WhyNoRoot returns why the group has no root; empty: it has one.
 	WhyNoRoot func() string
 }
@@ -274,11 +289,11 @@ func (r *Root) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
 	case roster.IsRoot:
 		return nil, nil
 	case r.Node.Removed():
-		return nil, status.Error(codes.FailedPrecondition, r.RemovedReason())
+		return nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
 	case roster.RootAddr == "":
 		return nil, r.noRoot()
 	}
-	conn, err := r.Peers.Conn(ctx, roster.RootAddr)
+	conn, err := r.Dial(ctx, roster.RootAddr)
 	if err != nil {
 		return nil, status.Error(codes.Unavailable, words.Error(err))
 	}
@@ -324,7 +339,7 @@ func (r *Root) Sync(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case r.Node.Removed():
-		return status.Error(codes.FailedPrecondition, r.RemovedReason())
+		return status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
 	case errors.Is(err, tree.ErrNoRoot):
 		return r.noRoot()
 	}

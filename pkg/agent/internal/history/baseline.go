@@ -10,9 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -60,8 +59,8 @@ type Baseline struct {
 	repositories map[string]BaselineEntry
 }
 
-// LoadBaseline reads what an earlier process stored.
-func (h *History) LoadBaseline() error {
+// loadBaseline reads what an earlier process stored.
+func (h *History) loadBaseline() error {
 	b := &h.baseline
 	b.repositories, b.lists = map[string]BaselineEntry{}, make(chan struct{}, baselinesAtOnce)
 	if !h.Config.Headquarters() {
@@ -78,7 +77,7 @@ func (h *History) LoadBaseline() error {
 		}
 		b.repositories[repo] = e
 	}
-	if err := h.ReadValue(reposListedKey, &b.reposListed); err != nil || b.reposListed != nil {
+	if err := h.Store.ReadValue(reposListedKey, &b.reposListed); err != nil || b.reposListed != nil {
 		return err
 	}
 	d := h.DistrustNow()
@@ -92,6 +91,12 @@ func (h *History) LoadBaseline() error {
 		return nil
 	}
 	return h.EnterBaseline(nil, nil, true)
+}
+
+// SweptBefore reports whether a sweep of this registry has ever ended.
+func (h *History) SweptBefore() bool {
+	_, err := h.Store.Value(BaselineKey)
+	return err == nil
 }
 
 // InBaseline returns the entry of a repository.
@@ -136,7 +141,7 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 	enter := func(repos []string, pending bool) {
 		for _, repo := range repos {
 			e, ok := b.repositories[repo]
-			if _, entered := entries[repo]; !entered && !local.OwnRepository(repo) && (!ok || e.Losses != losses) {
+			if _, entered := entries[repo]; !entered && !desired.OwnRepository(repo) && (!ok || e.Losses != losses) {
 				entries[repo] = BaselineEntry{Losses: losses, Pending: pending}
 			}
 		}
@@ -222,10 +227,9 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 		}
 		tags[tag] = true
 	}
-	if err := h.noteTags(repo, tags, d); err != nil {
+	if err := h.Refs.ListOld(repo, tags, d.At); err != nil {
 		return err
 	}
-	h.OldChanged.Set()
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -233,69 +237,11 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
 	e := BaselineEntry{Losses: d.Losses}
-	if err := h.WriteValue(BaselinePrefix+repo, e); err != nil {
+	if err := h.Store.WriteValue(BaselinePrefix+repo, e); err != nil {
 		return err
 	}
 	b.repositories[repo] = e
 	return nil
-}
-
-// noteTags notes which tags a repository has when it is listed for the baseline.
-func (h *History) noteTags(repo string, tags map[string]bool, d Distrust) error {
-	snap := h.Node.Catalog()
-	// A stale state is from before the registry was wiped or restored.
-	stale := func(st store.RefState) bool { return !d.At.IsZero() && !st.At.After(d.At) }
-	var present []string
-	for tag := range tags {
-		if _, fallback := registry.IsFallbackTag(tag); !fallback && !registry.IsHoldTag(tag) {
-			present = append(present, repo+":"+tag)
-		}
-	}
-	slices.Sort(present) // as the store has them
-	now := time.Now()
-	err := h.Store.UpdateRefStates(present, func(ref string, st store.RefState, known bool) (store.RefState, bool) {
-		_, tag, _ := registry.ParseRef(ref)
-		_, inCatalog := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-		switch {
-		case known && !stale(st), st.BaseRevision > 0:
-			return st, false // if it is stale, the catalog's record is delivered again
-		case !inCatalog:
-			return store.RefState{Existing: true, At: now}, true
-		case !known && !d.At.IsZero():
-			return store.RefState{At: d.At}, true // no push, until the tag shows what the catalog says
-		}
-		return st, false
-	})
-	if err != nil || d.At.IsZero() {
-		return err
-	}
-	return h.forgetGone(repo, tags, stale)
-}
-
-// forgetGone forgets tags that the registry lost and that are not delivered again. Each is a push when it
-// comes back.
-func (h *History) forgetGone(repo string, tags map[string]bool, stale func(store.RefState) bool) error {
-	snap := h.Node.Catalog()
-	var gone []string
-	err := h.Store.RefStatesOf(repo, func(tag string, st store.RefState) bool {
-		rec, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-		if !tags[tag] && stale(st) && (!ok || catalog.Tombstone(rec)) {
-			gone = append(gone, repo+":"+tag)
-		}
-		return true
-	})
-	if err != nil {
-		return err
-	}
-	return h.Store.UpdateRefStates(gone, func(_ string, st store.RefState, _ bool) (store.RefState, bool) {
-		switch {
-		case !stale(st):
-			return st, false
-		case st.BaseRevision == 0:
-			return store.RefState{}, true
-		}
-		return store.RefState{BaseRevision: st.BaseRevision, Epoch: st.Epoch, At: time.Now()}, true
-	})
 }
 
 // BeforePublish lists the old tags of a repository that the agent did not know, as when the registry does not

@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -25,16 +26,17 @@ func (h *History) NoteDeleted(ev registry.Event) {
 	if ev.Tag == "" {
 		key = ev.Repository + "@" + ev.Digest
 	}
-	h.deleted.Add(key, ev.Digest, "", time.Now())
+	h.deleted.Add(key, refs.Push{Digest: ev.Digest, At: time.Now()})
 }
 
 // DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
 // A notification without a digest counts only if the registry is known to have shown the image.
 func (h *History) DeletionReported(rec *catalogv1.Record, shown bool) bool {
-	ref, digest := catalog.RefOf(rec).String(), rec.GetTarget().GetDigest()
+	ref, digest := catalog.RefOf(rec), rec.GetTarget().GetDigest()
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
-	for _, d := range []push{h.deleted.Last(ref), h.deleted.Last(rec.GetRepository() + "@" + digest)} {
-		if (d.Digest == digest || d.Digest == "" && shown) && d.At.After(published) && d.At.After(h.Pushes.LastTime(ref)) {
+	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
+		d, _ := h.deleted.Peek(key)
+		if (d.Digest == digest || d.Digest == "" && shown) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
 			return true
 		}
 	}
@@ -66,7 +68,7 @@ func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool,
 		}
 		own[b.GetDigest()] = true
 	}
-	for other := range h.Node.Catalog().Repository(repo) {
+	for other := range h.Desired.Catalog().Repository(repo) {
 		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
 			if digest == target.GetDigest() {
 				continue
@@ -84,7 +86,7 @@ func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool,
 func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
 	published := map[string]bool{}
-	for other := range h.Node.Catalog().Repository(repo) {
+	for other := range h.Desired.Catalog().Repository(repo) {
 		published[other.GetTag()] = true
 		shows := other.GetTag() != rec.GetTag() && other.GetTarget().GetDigest() == digest
 		if shows || slices.Contains(other.GetHistory(), digest) {

@@ -3,8 +3,8 @@ package history
 import (
 	"time"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // DistrustKey is the key in the store of a Distrust.
@@ -24,7 +24,7 @@ type Distrust struct {
 func (h *History) setDistrust(d Distrust) error {
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
-	if err := h.WriteValue(DistrustKey, d); err != nil {
+	if err := h.Store.WriteValue(DistrustKey, d); err != nil {
 		return err
 	}
 	h.marker.distrust = d
@@ -41,12 +41,12 @@ func (h *History) DistrustNow() Distrust {
 // Distrusted reports whether the digest that the registry shows for a ref says nothing, since the registry
 // was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
 // what made the agent check.
-func (h *History) Distrusted(ref catalog.Ref, st store.RefState, known bool, ours string) bool {
-	d, last := h.DistrustNow(), h.Pushes.Last(ref.String())
+func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool {
+	d, last := h.DistrustNow(), h.Refs.LastPush(ref)
 	switch {
-	case d.At.IsZero(), last.At.After(d.At), known && ours != "" && last.Digest == ours && last.At.After(st.At):
+	case d.At.IsZero(), last.At.After(d.At), st.Known && ours != "" && last.Digest == ours && last.At.After(st.At):
 		return false
-	case known:
+	case st.Known:
 		return !st.At.After(d.At)
 	}
 	return !h.HasBaseline(ref.Repository)

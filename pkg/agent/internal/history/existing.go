@@ -8,11 +8,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // Existing has the number of images that were in the registry before the agent and are not published.
@@ -35,13 +34,13 @@ const countInterval = 500 * time.Millisecond
 // CountExisting counts again after each change. A count reads all states of refs, so it takes at most a
 // twentieth of the time.
 func (h *History) CountExisting(ctx context.Context) {
-	changed, stop := h.Node.Watch()
+	changed, stop := h.Watch()
 	defer stop()
 	logged := false
 	for {
 		began, images, since := time.Now(), 0, time.Time{}
-		settings := h.Node.Catalog().Settings().GetPublish()
-		err := h.EachExisting(func(_ catalog.Ref, st store.RefState) bool {
+		settings := h.Desired.Catalog().Settings().GetPublish()
+		err := h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
 			if images++; since.IsZero() || st.At.Before(since) {
 				since = st.At
 			}
@@ -52,7 +51,7 @@ func (h *History) CountExisting(ctx context.Context) {
 		} else {
 			h.Existing.since.Store(&since)
 			if h.Existing.Images.Swap(int64(images)) != int64(images) {
-				h.Progress.Touch()
+				h.Report.Set()
 			}
 		}
 		if images > 0 && !logged {
@@ -66,10 +65,10 @@ func (h *History) CountExisting(ctx context.Context) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-h.OldChanged:
+			case <-h.Refs.OldChanged:
 				again = true
 			case <-changed:
-				again = !proto.Equal(settings, h.Node.Catalog().Settings().GetPublish())
+				again = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
 			}
 		}
 	}
@@ -78,19 +77,14 @@ func (h *History) CountExisting(ctx context.Context) {
 // EachExisting calls yield for each image that was in the registry before the agent and that the catalog does
 // not know, in the order of refs, until it returns false. Images that would not be published if they were
 // pushed are left out.
-func (h *History) EachExisting(yield func(catalog.Ref, store.RefState) bool) error {
-	snap := h.Node.Catalog()
+func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error {
+	snap := h.Desired.Catalog()
 	settings := snap.Settings()
 	if !h.Config.Headquarters() || settings == nil {
 		return nil
 	}
-	return h.Store.RefStates(func(id string, st store.RefState) bool {
-		if !local.IsOld(st) || st.Gone {
-			return true
-		}
-		repo, tag, err := registry.ParseRef(id)
-		ref := catalog.Ref{Repository: repo, Tag: tag}
-		if err != nil || !local.Publishable(settings.GetPublish(), ref) {
+	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
+		if !st.IsOld() || st.Gone || !desired.Publishable(settings.GetPublish(), ref) {
 			return true
 		}
 		if _, known := snap.Get(ref); known {
@@ -105,7 +99,7 @@ func (h *History) HasExisting(repository string) (found bool) {
 	if h.Existing.Images.Load() == 0 {
 		return false
 	}
-	err := h.EachExisting(func(ref catalog.Ref, _ store.RefState) bool {
+	err := h.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 		found = ref.Repository == repository
 		return !found
 	})
@@ -115,8 +109,8 @@ func (h *History) HasExisting(repository string) (found bool) {
 // DescribeExisting explains for a ref without a record that its image was in this site's registry before
 // fanout; empty: it was not.
 func (h *History) DescribeExisting(ref catalog.Ref) string {
-	st, known, err := h.Store.RefState(ref.String())
-	if err != nil || !known || !local.IsOld(st) || st.Gone || !h.Config.Headquarters() {
+	st, err := h.Refs.Stored(ref)
+	if err != nil || !st.IsOld() || st.Gone || !h.Config.Headquarters() {
 		return ""
 	}
 	return fmt.Sprintf("it was in the registry of %s before fanout; to publish it: fanoutctl publish %s", h.Config.Site, ref)

@@ -4,23 +4,60 @@
 package history
 
 import (
+	"log/slog"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// History has what was pushed when, what the registry had before the agent, and when the registry was last
-// lost. A registry is lost if it was wiped, or restored from a backup.
-type History struct {
-	*local.Site
+// NotificationDelay is how long the notification of a push may come after the registry shows it.
+const NotificationDelay = 2 * time.Second
 
-	Pushes   Pushes // the last push of each ref
-	Disputed Pushes // since when a ref shows what the catalog contradicts, or is listed and shows nothing
-	deleted  Pushes // when the deletion of a tag, or of "repository@digest", was last reported
-	marker   Marker
-	baseline Baseline
-	Existing Existing
-	Stale    work.Nudge // the registry's content may have changed without notifications, so it must be swept
+// maxDeleted bounds the deletions that are remembered.
+const maxDeleted = 10_000
+
+// Deps is what a History needs.
+type Deps struct {
+	Config   *config.Config
+	Registry *local.Registry // nil at a witness
+	Store    naming.Store
+	Desired  *desired.View
+	Refs     *refs.Table
+	// Watch reports changes of the catalog.
+	Watch func() (changed <-chan struct{}, stop func())
+	// NoteMissing is told of a push that failed, since a person may have to create its repository.
+	NoteMissing func(repo string, err error)
+	Report      work.Nudge // set when the site has something new to report
+	Events      *events.Log
+	Logger      *slog.Logger
 }
 
-// New returns the history of a site's registry. LoadMarker and LoadBaseline must follow.
-func New(site *local.Site) *History { return &History{Site: site, Stale: work.NewNudge()} }
+// History owns the marker of the registry, when the registry was last lost, and which repositories it had before
+// the agent. A registry is lost if it was wiped, or restored from a backup.
+type History struct {
+	Deps
+	Existing Existing
+	Stale    work.Nudge // the registry's content may have changed without notifications, so it must be swept
+
+	deleted  *lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
+	marker   Marker
+	baseline Baseline
+}
+
+// Open returns the history of a site's registry, with what an earlier process stored.
+func Open(deps Deps) (*History, error) {
+	h := &History{Deps: deps, Stale: work.NewNudge()}
+	h.deleted, _ = lru.New[string, refs.Push](maxDeleted) // only a size below 1 is an error
+	if err := h.Store.ReadValue(DistrustKey, &h.marker.distrust); err != nil {
+		return nil, err
+	}
+	return h, h.loadBaseline()
+}

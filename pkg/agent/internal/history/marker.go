@@ -54,9 +54,15 @@ func MarkerTag(site string) string {
 	return "site-" + hex.EncodeToString(sum[:])[:16]
 }
 
-// LoadMarker reads what an earlier process stored.
-func (h *History) LoadMarker() error {
-	return h.ReadValue(DistrustKey, &h.marker.distrust)
+// MarkerKey is the key in the store of the Counts.
+const MarkerKey = "marker"
+
+// markerKey returns the key for this registry. A marker under another name in the registry is another one.
+func (h *History) markerKey() string {
+	if name := h.Store.Name(registry.MarkerRepository); name != registry.MarkerRepository {
+		return MarkerKey + " " + name
+	}
+	return MarkerKey
 }
 
 // counterOf returns the counter of a marker; 0: the content is not a marker.
@@ -84,31 +90,39 @@ func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
 	return h.compareMarker(ctx)
 }
 
+// Intact reports whether the marker shows no new loss of the registry. Unlike CheckMarker it stores nothing.
+func (h *History) Intact(ctx context.Context) (bool, error) {
+	if err := h.marker.io.Lock(ctx); err != nil {
+		return false, err
+	}
+	defer h.marker.io.Unlock()
+	known, shown, err := h.readMarker(ctx)
+	return shown == known.Confirmed || shown >= known.Intended, err
+}
+
+// readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
+func (h *History) readMarker(ctx context.Context) (known Counts, shown uint64, err error) {
+	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
+		return known, 0, err
+	}
+	shown, err = h.shownMarker(ctx, known)
+	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
+	if errors.Is(err, registry.ErrNotFound) || denied && known.Confirmed == 0 { // the agent may not put a marker here
+		err = nil
+	}
+	return known, shown, err
+}
+
 // compareMarker is CheckMarker for a caller that holds marker.io.
 func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
-	var known Counts
-	if err := h.ReadValue(h.MarkerKeyHere(), &known); err != nil {
-		return false, err
-	}
-	shown, err := h.shownMarker(ctx, known)
+	known, shown, err := h.readMarker(ctx)
 	switch {
-	case err == nil:
-	case errors.Is(err, registry.ErrNotFound):
-	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-		if known.Confirmed == 0 {
-			return false, nil // the agent may not put a marker here, see raiseMarker
-		}
+	case err != nil, shown == known.Confirmed:
 		return false, err
-	default:
-		return false, err
-	}
-	switch {
-	case shown == known.Confirmed:
-		return false, nil
-	case shown == known.Intended, shown > known.Intended:
+	case shown >= known.Intended:
 		// The put before a crash has happened, or this site's data are from a backup. It continues from
 		// there.
-		return false, h.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: shown})
+		return false, h.Store.WriteValue(h.markerKey(), Counts{Confirmed: shown, Intended: shown})
 	}
 	what := fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
 	if shown == 0 {
@@ -120,12 +134,12 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	if err := h.Store.ForgetBlobs(); err != nil {
 		return false, err
 	}
-	h.Ahead.ForgetAll()
+	h.Refs.ForgetAhead()
 	h.Events.Warning("RegistryLost", "", what+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", what)
-	h.RegistryChanged.Set()
+	h.Refs.Written.Set()
 	h.Stale.Set()
-	return true, h.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: known.Intended})
+	return true, h.Store.WriteValue(h.markerKey(), Counts{Confirmed: shown, Intended: known.Intended})
 }
 
 // shownMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
@@ -133,7 +147,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error) {
 	tag := MarkerTag(h.Config.Site)
 	if known.Confirmed > 0 {
-		d, err := h.Registry.Resolve(ctx, local.MarkerRepository, tag)
+		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
 		if err != nil {
 			return 0, err
 		}
@@ -141,13 +155,13 @@ func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error)
 			return known.Confirmed, nil
 		}
 	}
-	m, err := h.Registry.Manifest(ctx, local.MarkerRepository, tag)
+	m, err := h.Registry.Manifest(ctx, registry.MarkerRepository, tag)
 	if err != nil {
 		return 0, err
 	}
 	counter := counterOf(m.Content)
 	if counter > 0 && m.Digest != markerManifest(counter).Digest {
-		h.RegistryChanged.Set() // an earlier version put it in another form, so put it again
+		h.Refs.Written.Set() // an earlier version put it in another form, so put it again
 	}
 	return counter, nil
 }
@@ -155,42 +169,42 @@ func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error)
 // markerManifest returns the marker for a counter. Every version reads the counter from the annotation, so the rest
 // of the manifest may change.
 func markerManifest(counter uint64) registry.Manifest {
-	return OwnManifest(counterLabel, strconv.FormatUint(counter, 10))
+	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10))
 }
 
 // KeepMarker raises the counter after this site has changed something in the registry. A registry without a
 // marker gets one at once, so that its loss is noticed from then on.
 func (h *History) KeepMarker(ctx context.Context) {
-	if h.Shadows(local.MarkerRepository) {
+	if h.Desired.Shadows(registry.MarkerRepository) {
 		return
 	}
 	var known Counts
-	if err := h.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
 	warned, delay := false, markerDelay
 	if known.Confirmed == 0 {
 		delay = 0
-		h.RegistryChanged.Set()
+		h.Refs.Written.Set()
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.RegistryChanged:
+		case <-h.Refs.Written:
 		}
 		if !work.Sleep(ctx, delay) {
 			return
 		}
 		delay = markerDelay
 		if err := h.raiseMarker(ctx); err != nil && ctx.Err() == nil {
-			h.NoteMissing(local.MarkerRepository, err)
+			h.NoteMissing(registry.MarkerRepository, err)
 			level := h.Logger.Debug
 			if !warned {
 				warned, level = true, h.Logger.Warn
 			}
 			level("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", markerEvery)
-			h.RegistryChanged.Set()
+			h.Refs.Written.Set()
 		}
 		if !work.Sleep(ctx, markerEvery) {
 			return
@@ -209,16 +223,16 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 	var known Counts
-	if err := h.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
 		return err
 	}
 	next := Counts{Confirmed: known.Confirmed, Intended: max(known.Confirmed, known.Intended) + 1}
-	if err := h.WriteValue(h.MarkerKeyHere(), next); err != nil {
+	if err := h.Store.WriteValue(h.markerKey(), next); err != nil {
 		return err
 	}
 	marker := markerManifest(next.Intended)
-	if err := h.PutOwnManifest(ctx, local.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
+	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
-	return h.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: next.Intended, Intended: next.Intended})
+	return h.Store.WriteValue(h.markerKey(), Counts{Confirmed: next.Intended, Intended: next.Intended})
 }

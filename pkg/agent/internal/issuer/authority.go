@@ -58,7 +58,7 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 		return a, err
 	}
 	first := i.active() == nil
-	if err := i.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{
+	if err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{
 		SetAuthority: &catalogv1.SetAuthority{Authority: describe(a)}}}); err != nil {
 		return nil, err
 	}
@@ -222,7 +222,7 @@ func (i *Issuer) Holds(ctx context.Context, addr string) (bool, error) {
 }
 
 // CopyAuthority implements joinv1.JoinServiceServer.
-func (i *Issuer) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRequest) (*joinv1.CopyAuthorityResponse, error) {
+func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRequest) (*joinv1.CopyAuthorityResponse, error) {
 	id, chain, ok := identity.PeerChain(ctx)
 	if !ok || !i.Config.Headquarters() || !id.IsSite() || id.Group != i.Config.Group {
 		return nil, status.Error(codes.PermissionDenied, "only members of headquarters get the authority")
@@ -249,7 +249,7 @@ func (i *Issuer) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityReq
 
 // authorityFor returns the authority for another member of headquarters. After it was replaced because of a stolen key,
 // this agent accepts certificates of the old one until it has a new one itself. They are not enough here.
-func (i *Issuer) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
+func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
 	if err := i.mayCopy(ctx, id, chain[0]); err != nil {
 		return nil, err
 	}
@@ -264,7 +264,7 @@ func (i *Issuer) authorityFor(ctx context.Context, id identity.ID, chain []*x509
 }
 
 // mayCopy returns an error unless a site is a member of headquarters now.
-func (i *Issuer) mayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
+func (i *Service) mayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
 	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(sctx); err != nil {

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -24,12 +25,15 @@ import (
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // maxHops is how often a request may be forwarded: once for each group above, and once at headquarters.
@@ -41,14 +45,42 @@ const syncTimeout = 5 * time.Second
 // actor makes the changes that follow from requests.
 const actor = "fanoutd"
 
-// Issuer implements joinv1.JoinServiceServer.
-type Issuer struct {
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	Sync(context.Context) error
+	Change(ctx context.Context, actor string, c *catalogv1.Change) error
+	ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (string, error)
+	IsRoot() bool
+	Removed() bool
+	Roster() tree.Roster
+	Servers() []tree.Server
+	Health(refs ...catalog.Ref) tree.HealthView
+}
+
+// Groups changes and lists the members of any group. The admin service implements it.
+type Groups interface {
+	AddMember(context.Context, *adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error)
+	Members(context.Context, *adminv1.MembersRequest) (*adminv1.MembersResponse, error)
+}
+
+// Service implements joinv1.JoinServiceServer. It gives other sites their certificates, and renews this site's own.
+type Service struct {
 	joinv1.UnimplementedJoinServiceServer
-	*local.Site
-	// Admit adds a site to a group that exists, and returns its members and settings.
-	Admit func(context.Context, *adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error)
-	// Members returns the members of a group, including those that have not joined yet.
-	Members func(context.Context, *adminv1.MembersRequest) (*adminv1.MembersResponse, error)
+	*Issuer
+	Groups Groups
+}
+
+// Issuer keeps this site's copy of the authority, and follows revocations and tokens.
+type Issuer struct {
+	Config   *config.Config
+	Identity *identity.Source // nil without TLS
+	Node     Node
+	Peers    *peers.Peers
+	Calls    *calls.Log
+	Events   *events.Log
+	Logger   *slog.Logger
 
 	joins            calls.Repeats
 	problem          atomic.Pointer[string] // see Problem
@@ -56,12 +88,12 @@ type Issuer struct {
 }
 
 // Join implements joinv1.JoinServiceServer.
-func (i *Issuer) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.JoinResponse, error) {
+func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.JoinResponse, error) {
 	app, err := join.CheckRequest(req)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answer(ctx, i, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
+	return answer(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 		return c.Join(ctx, req)
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.JoinResponse, error) {
 		res, err := i.join(ctx, a, app, req.GetToken())
@@ -71,14 +103,14 @@ func (i *Issuer) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Joi
 }
 
 // join answers at an agent that has the authority. Each step may be repeated.
-func (i *Issuer) join(
+func (i *Service) join(
 	ctx context.Context, a *identity.Authority, app *join.Application, token []byte,
 ) (*joinv1.JoinResponse, error) {
 	creator, err := i.creatorOf(ctx, token)
 	if err != nil {
 		return nil, err
 	}
-	err = i.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
+	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
 		Key: token, Group: app.GetGroup(), Site: app.GetSite(), UsedBy: app.KeySum}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
@@ -93,10 +125,10 @@ func (i *Issuer) join(
 	ctx = guard.For(ctx, creator)
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}}
 	if app.GetGroup() != i.Config.Group {
-		res.Parents = i.AddressesAbove(ctx, app.GetGroup())
+		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
 	}
 	if i.exists(app.ID) {
-		got, err := i.Admit(ctx, &adminv1.AddMemberRequest{Group: app.GetGroup(), Site: app.GetSite(),
+		got, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{Group: app.GetGroup(), Site: app.GetSite(),
 			RaftAddress: app.GetRaftAddress(), Again: true})
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), words.CallError(err))
@@ -175,11 +207,11 @@ func (i *Issuer) exists(id identity.ID) bool {
 
 // AddressesAbove returns the fabric addresses of the agents that a site of a group asks: those of the group above,
 // or of its own at headquarters.
-func (i *Issuer) AddressesAbove(ctx context.Context, group string) (out []string) {
+func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string) (out []string) {
 	if group != i.Config.Group {
 		group = grouppath.Parent(group)
 	}
-	got, err := i.Members(ctx, &adminv1.MembersRequest{Group: group})
+	got, err := groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	if err != nil {
 		i.Logger.Info("the members of a group are not known now", "child", group, "error", err)
 	}
@@ -224,12 +256,12 @@ func revokes(t *catalogv1.Access, id identity.ID, issued time.Time) bool {
 }
 
 // Renew implements joinv1.JoinServiceServer.
-func (i *Issuer) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
+func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
 	chain, err := join.CheckRenewal(req)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answer(ctx, i, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
+	return answer(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 		return c.Renew(ctx, req)
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.RenewResponse, error) {
 		id, err := a.Verify(chain)
@@ -259,7 +291,7 @@ func (i *Issuer) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.R
 
 // mayRenew returns an error if a site was removed from its group. It waits for the newest revocations. Only members
 // of headquarters get a certificate without that: while theirs have ended, headquarters can't elect a root.
-func (i *Issuer) mayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
+func (i *Service) mayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
 	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(sctx); err != nil && id.Group != i.Config.Group {
@@ -280,7 +312,7 @@ func (i *Issuer) mayRenew(ctx context.Context, id identity.ID, issued time.Time)
 	// It was removed, or has joined only now.
 	ctx, stop := byItself(ctx)
 	defer stop()
-	got, err := i.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
+	got, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
 	switch {
 	case err != nil && i.joinedUnseen(id.Group, issued):
 		return nil

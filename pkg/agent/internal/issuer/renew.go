@@ -48,13 +48,13 @@ type renewal struct {
 
 // KeepCertificate renews this site's certificate until ctx ends: when two thirds of its lifetime are over, when the
 // authority has changed, and when others may not accept it any more.
-func (i *Issuer) KeepCertificate(ctx context.Context) {
+func (i *Service) KeepCertificate(ctx context.Context) {
 	r := &renewal{}
 	for {
 		now := time.Now()
 		life := i.Identity.Lifetime()
 		wait := min(renewCheck, life/20)
-		if why := r.due(i, now, life); why != "" {
+		if why := r.due(i.Issuer, now, life); why != "" {
 			err := i.RenewNow(ctx)
 			if ctx.Err() != nil {
 				return
@@ -132,11 +132,11 @@ func (i *Issuer) changedAuthority(now *catalogv1.Authority) bool {
 
 // renew gets a new certificate. A member of headquarters that has no root asks the other members first, also if it has
 // an authority: they may have changed to another one meanwhile, or have removed this site.
-func (i *Issuer) renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
+func (i *Service) renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
 	if i.Config.Authority.Dir != "" && i.Node.Roster().Root == "" {
 		octx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
-		res, err := elsewhere(octx, i, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
+		res, err := elsewhere(octx, i.Issuer, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 			return c.Renew(ctx, req)
 		}, nil)
 		if err == nil || status.Code(err) == codes.PermissionDenied {
@@ -147,7 +147,7 @@ func (i *Issuer) renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.R
 }
 
 // RenewNow gets a new certificate and uses it.
-func (i *Issuer) RenewNow(ctx context.Context) error {
+func (i *Service) RenewNow(ctx context.Context) error {
 	req, err := join.NewRenewal(i.Identity.Certificate())
 	if err != nil {
 		return err

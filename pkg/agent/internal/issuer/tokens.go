@@ -104,7 +104,7 @@ func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens
 		if why == "" {
 			continue
 		}
-		unchanged, err := i.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
+		unchanged, err := i.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
 			DeleteToken: &catalogv1.DeleteToken{Key: t.GetKey()}}})
 		if err != nil {
 			return err

@@ -31,17 +31,6 @@ func ChangedWait(e *env.Env, failures int) time.Duration {
 	return e.Between(d/2, d)
 }
 
-// reportChanging reports a ref as failed that keeps changing, with the reason if this site knows it.
-func (k *Keeper) reportChanging(key work.Key, err error, failures int, wait time.Duration) {
-	if failures < ChangedFailed {
-		return
-	}
-	if disk := k.Node.DiskTrouble(); disk != nil {
-		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
-	}
-	k.reportFailure(key, err, failures, wait)
-}
-
 // WhileChanged calls try again, ever more rarely, as long as it returns ErrChanged. It ends with ctx, or with
 // ErrBehind if disk returns why the raft log can't be written.
 func WhileChanged[T any](ctx context.Context, e *env.Env, disk func() error, try func() (T, error)) (T, error) {

@@ -3,65 +3,76 @@ package keeper
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// reportFailure reports that work on a key has failed so many times in a row, and is retried after wait.
-func (k *Keeper) reportFailure(key work.Key, err error, failures int, wait time.Duration) {
+// Reporter explains why work on a ref failed: in the log, the metrics, the events and the ref's state.
+type Reporter struct {
+	Config    *config.Config
+	Env       *env.Env
+	Refs      *refs.Table
+	Explainer *causes.Explainer
+	// DiskError returns why the raft log can't be written, or nil.
+	DiskError func() error
+	Recheck   work.Nudge // set when the registry may not answer
+	Counts    *metrics.Counts
+	Events    *events.Log
+	Logger    *slog.Logger
+
+	warned warnings
+}
+
+// Failed reports that work on a key has failed so many times in a row, and is retried after wait.
+func (r *Reporter) Failed(key work.Key, err error, failures int, wait time.Duration) {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
-	err = k.withFreeSpace(err)
-	k.NoteMissing(ref.Repository, err)
-	trouble := k.Explain(ref, err)
-	shown := any(trouble.GetSummary())
-	if trouble.GetCause() == "agent-error" {
+	if disk := r.DiskError(); disk != nil && errors.Is(err, causes.ErrChanged) {
+		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
+	}
+	err = r.withFreeSpace(err)
+	r.Explainer.NoteMissing(ref.Repository, err)
+	cause := r.Explainer.Explain(ref, err)
+	shown := any(cause.GetSummary())
+	if cause.GetCause() == "agent-error" {
 		shown = err // the advice is to report it with the log
 	}
-	if others, tell := k.warned.next(fmt.Sprint(trouble.GetCause(), shown, trouble.GetMend()), time.Now()); tell {
-		k.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", shown,
-			"cause", trouble.GetCause(), "to_do", trouble.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
+	if others, tell := r.warned.next(fmt.Sprint(cause.GetCause(), shown, cause.GetMend()), time.Now()); tell {
+		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", shown,
+			"cause", cause.GetCause(), "to_do", cause.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
 	}
-	k.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
+	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
 		"attempts", failures, "retry_in", wait)
-	k.Counts.Failed(trouble.GetCause())
-	k.Events.Add("Warning", "Failed", ref.String(), trouble.GetSummary(), words.Error(err))
+	r.Counts.Failed(cause.GetCause())
+	r.Events.Add("Warning", "Failed", ref.String(), cause.GetSummary(), words.Error(err))
 	if errors.Is(err, registry.ErrUnavailable) {
-		k.RecheckRegistry.Set()
+		r.Recheck.Set()
 	}
-	next := time.Now().Add(wait)
-	k.Publisher.Unpublished.Failed(ref, words.Error(err), trouble, failures, next)
-	k.Progress.Touch()
-	var out *causes.LeftOutError
-	if errors.As(err, &out) {
-		k.MarkDone(ref, out.Revision) // only a referrer is missing: the image is as it should be
-		return
-	}
-	k.Progress.Update(ref, func(p *treev1.PendingRef) {
-		p.State, p.Reason, p.Attempts, p.Trouble = "failed", words.Error(err), uint32(failures), trouble
-		p.Refused, p.NextAttempt = errors.As(err, new(*registry.Error)), timestamppb.New(next)
-	}, false)
+	r.Refs.Fail(ref, refs.Failure{Err: err, Cause: cause, Attempts: failures, Next: time.Now().Add(wait)})
 }
 
 // withFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
 // no more than status 500.
-func (k *Keeper) withFreeSpace(err error) error {
+func (r *Reporter) withFreeSpace(err error) error {
 	var re *registry.Error
-	if k.Embedded == nil || !errors.As(err, &re) || re.Status < 500 {
+	if r.Config.Registry.Type != "embedded" || !errors.As(err, &re) || re.Status < 500 {
 		return err
 	}
-	left, ok := local.FreeSpace(k.Env, k.Config.Registry.Data)
+	left, ok := local.FreeSpace(r.Env, r.Config.Registry.Data)
 	if !ok {
 		return err
 	}
@@ -91,15 +102,13 @@ type warning struct {
 	others int
 }
 
-func newWarnings() *warnings {
-	cache, _ := lru.New[string, warning](maxWarnings) // only a negative size is an error
-	return &warnings{last: cache}
-}
-
 // next reports whether to log a failure, and how many others for the same reason were not logged before.
 func (w *warnings) next(reason string, now time.Time) (others int, tell bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.last == nil {
+		w.last, _ = lru.New[string, warning](maxWarnings) // only a size below 1 is an error
+	}
 	last, ok := w.last.Get(reason)
 	if ok && now.Sub(last.at) < warnEvery {
 		last.others++

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/parttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -20,10 +20,10 @@ import (
 // TestReportFailure_Log: the log has the full text of an unexplained error, since users are told to report
 // it with the log.
 func TestReportFailure_Log(t *testing.T) {
-	k, log := newLogging()
+	k, log := newLogging(t)
 	for _, err := range []error{errors.New("reading the index: entry 3: odd length"), &registry.Error{Op: string(registry.OpPutTag), Status: http.StatusBadGateway, Message: "entry 3"}} {
 		log.Reset()
-		k.reportFailure(work.Key{Repository: "team/app", Tag: "1"}, err, 1, time.Minute)
+		k.Failed(work.Key{Repository: "team/app", Tag: "1"}, err, 1, time.Minute)
 		if unexplained := !errors.As(err, new(*registry.Error)); strings.Contains(log.String(), err.Error()) != unexplained {
 			t.Errorf("%v: the log has %s", err, log)
 		}
@@ -33,9 +33,9 @@ func TestReportFailure_Log(t *testing.T) {
 // TestReportFailure_Once: when all images fail for one reason, the log says it once, and again after some time.
 func TestReportFailure_Once(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k, log := newLogging()
+		k, log := newLogging(t)
 		fail := func(tag string, op registry.Operation, status int) {
-			k.reportFailure(work.Key{Repository: "team/app", Tag: tag}, &registry.Error{Op: string(op), Status: status, Repository: "team/app"}, 1, time.Minute)
+			k.Failed(work.Key{Repository: "team/app", Tag: tag}, &registry.Error{Op: string(op), Status: status, Repository: "team/app"}, 1, time.Minute)
 		}
 		lines := func() int {
 			defer log.Reset()
@@ -61,8 +61,10 @@ func TestReportFailure_Once(t *testing.T) {
 	})
 }
 
-func newLogging() (*Keeper, *bytes.Buffer) {
-	log := new(bytes.Buffer)
-	site := local.New(agenttest.City(), "test", slog.New(slog.NewTextHandler(log, nil)), nil)
-	return New(Keeper{Site: site, Publisher: publish.New(site, nil, nil, nil)}), log
+func newLogging(t *testing.T) (*Reporter, *bytes.Buffer) {
+	log, s := new(bytes.Buffer), parttest.New(t, agenttest.City())
+	return &Reporter{
+		Config: s.Config, Refs: s.Refs, Explainer: s.Explainer(), DiskError: func() error { return nil },
+		Counts: metrics.New(), Events: s.Events, Logger: slog.New(slog.NewTextHandler(log, nil)),
+	}, log
 }

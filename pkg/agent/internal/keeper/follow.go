@@ -2,37 +2,69 @@ package keeper
 
 import (
 	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
+
+// Tree is what a Follower watches. *tree.Node implements it.
+type Tree interface {
+	Watch() (changed <-chan struct{}, stop func())
+	Received(*catalog.Snapshot) *catalogv1.Scope
+	WatchRoster() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+}
+
+// Follower puts refs into the queue when the catalog or the group changes.
+type Follower struct {
+	Config  *config.Config
+	Node    Tree
+	Desired *desired.View
+	Refs    *refs.Table
+	Names   *naming.Names
+	Queue   *work.Queue
+	// SweptBefore reports whether an earlier process has swept the registry.
+	SweptBefore func() bool
+	Stale       work.Nudge // set when the registry must be swept
+	Report      work.Nudge // set when the site has something new to report
+	Events      *events.Log
+	Logger      *slog.Logger
+}
 
 // FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts with all
 // records. For those that were delivered before, no request to the registry is needed.
-func (k *Keeper) FollowCatalog(ctx context.Context) {
-	changes, stop := k.Node.Watch()
+func (f *Follower) FollowCatalog(ctx context.Context) {
+	changes, stop := f.Node.Watch()
 	defer stop()
 	var seen uint64
 	var epoch, scope string
 	var keep uint32
-	taken := k.TakenOver()
+	taken := f.Desired.Takeovers()
 	deletions, freezes := deletionWatch{}, freezeWatch{}
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
-	_, err := k.Store.Value(history.BaselineKey)
-	partial := err == nil && !isComplete(k.Node.Catalog())
+	partial := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
 	for {
-		snap := k.Node.Catalog()
-		if partial && isComplete(snap) {
+		snap := f.Desired.Catalog()
+		if partial && desired.IsComplete(snap) {
 			partial = false
-			k.History.Stale.Set()
+			f.Stale.Set()
 		}
-		deletions.update(k, snap)
-		freezes.update(k, snap)
-		ended := func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil }
-		for _, ref := range k.Publisher.UnderRollout.Take(ended) {
-			k.Queue.Add(work.KeyOf(ref))
-		}
+		deletions.update(f, snap)
+		freezes.update(f, snap)
+		f.Refs.Unpark(refs.UntilRolloutEnds, func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil })
 		pos := snap.Position()
 		replaced := pos.GetEpoch() != epoch || pos.GetScope() != scope
 		if replaced {
@@ -42,27 +74,19 @@ func (k *Keeper) FollowCatalog(ctx context.Context) {
 		if snap.Keep() != keep {
 			keep, seen = snap.Keep(), 0
 		}
-		if now := k.TakenOver(); now != taken { // each ref may need another treatment
+		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
 			taken, seen = now, 0
-			k.Progress.Touch()
+			f.Report.Set()
 		}
-		changed := map[string]bool{}
-		for rec := range snap.Since(seen) {
-			if snap.EpochOf(rec) != "" { // else it is not complete yet, or about to be replaced
-				k.QueueRecord(snap, rec)
-				changed[rec.GetRepository()] = true
-			}
+		if f.Config.Registry.Type != "none" {
+			f.queueSince(snap, seen)
 		}
-		k.QueueKept(snap, changed)
 		if snap.Resyncing() == "" {
 			if replaced {
-				k.Progress.Retain(func(ref catalog.Ref) bool {
-					_, ok := snap.Get(ref)
-					return ok
-				})
+				f.Refs.Retain(snap)
 			}
 			seen = pos.GetRevision()
-			k.Progress.Seen(seen, k.Node.Received(snap))
+			f.Refs.Reach(seen, f.Node.Received(snap))
 		}
 		select {
 		case <-ctx.Done():
@@ -72,7 +96,141 @@ func (k *Keeper) FollowCatalog(ctx context.Context) {
 	}
 }
 
-// isComplete reports whether the group has received a catalog, and all of it.
-func isComplete(snap *catalog.Snapshot) bool {
-	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
+// queueSince queues the refs whose records are newer than a revision. If the group keeps only the newest tags, it
+// also handles all other refs of their repositories: a newer tag replaces an older one, and a deleted one lets an
+// older one in.
+func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) {
+	changed := map[string]bool{}
+	for rec := range snap.Since(revision) {
+		if snap.EpochOf(rec) != "" { // else it is not complete yet, or about to be replaced
+			f.queueRecord(snap, rec)
+			changed[rec.GetRepository()] = true
+		}
+	}
+	if snap.Keep() == 0 {
+		return
+	}
+	for repo := range changed {
+		for rec := range snap.Repository(repo) {
+			if catalog.Tombstone(rec) {
+				continue
+			}
+			if ref := catalog.RefOf(rec); !f.Desired.KeepsIn(snap, ref) {
+				f.Refs.Unkeep(ref)
+			}
+			if snap.EpochOf(rec) != "" {
+				f.queueRecord(snap, rec)
+			}
+		}
+	}
+}
+
+// queueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
+func (f *Follower) queueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
+	f.Refs.See(raw)
+	if !catalog.Tombstone(raw) {
+		f.Names.Claim(raw.GetRepository())
+	}
+	ref, rec := catalog.RefOf(raw), f.Desired.Project(raw)
+	st, err := f.Refs.Stored(ref)
+	delivered := st.Known && st.In(snap).BaseRevision == rec.GetRevision() && st.Intent == "" &&
+		f.Refs.HasAhead(raw) && st.HasPlatforms(rec, f.Desired.Platforms)
+	switch {
+	case !catalog.Tombstone(raw) && !f.Desired.KeepsIn(snap, ref):
+		if st.Known || err != nil {
+			f.Queue.Add(work.KeyOf(ref)) // it was delivered here, and may have to go
+		}
+		f.Refs.Dismiss(ref, rec.GetRevision())
+	case !delivered:
+		f.Refs.Want(ref, rec.GetRevision())
+		f.Queue.Renew(work.KeyOf(ref))
+	case f.Config.Headquarters() && rec.GetOrigin() == f.Config.Site:
+		// A referrer that was pushed just before this record was published did not belong to any record then.
+		f.Queue.Add(work.KeyOf(ref))
+	}
+}
+
+// freezeWatch reports when freezes begin and end, which changes no record.
+type freezeWatch struct{ reported string }
+
+func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
+	var list []string
+	for _, freeze := range snap.Freezes(time.Now()) {
+		list = append(list, causes.DescribeFrozen(freeze))
+	}
+	now := strings.Join(list, "; ")
+	if now == w.reported {
+		return
+	}
+	if now != "" {
+		f.Events.Warning("Frozen", "", now)
+	} else {
+		f.Events.Normal("Thawed", "", "tags may change again")
+	}
+	w.reported = now
+	f.Refs.Unpark(refs.UntilThaw, func(catalog.Ref) bool { return true })
+	f.Report.Set()
+}
+
+// deletionWatch follows the state of this site's deletions in the catalog, which changes without a record.
+type deletionWatch struct {
+	held    int
+	restore map[catalog.Ref]bool // those that were put into the queue
+}
+
+func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
+	held, restore := 0, map[catalog.Ref]bool{}
+	for d := range snap.AllDeletions() {
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		switch {
+		case d.GetSite() != f.Config.Site:
+		case d.GetRestore():
+			if restore[ref] = true; !w.restore[ref] {
+				f.Queue.Add(work.KeyOf(ref))
+			}
+		case d.GetHeld():
+			held++
+		}
+	}
+	if held > 0 && w.held == 0 {
+		f.Events.Warning("DeletionsHeld", "", "many tags vanished from this registry; their deletion waits for approval: "+
+			"see 'fanoutctl deletions list'")
+		f.Logger.Warn("deletions are held", "count", held)
+	}
+	if held != w.held {
+		f.Report.Set()
+	}
+	w.held, w.restore = held, restore
+}
+
+// hurryEvery is the least time between two events that end the waits of failed refs.
+const hurryEvery = 250 * time.Millisecond
+
+// FollowRoster retries failed work at once when there is another agent to fetch from, or a new root to
+// publish through.
+func (f *Follower) FollowRoster(ctx context.Context) {
+	changed, stop := f.Node.WatchRoster()
+	defer stop()
+	var was tree.Roster
+	for {
+		if now := f.Node.Roster(); !sameSources(was, now) {
+			was = now
+			f.Queue.Hurry()
+			if !work.Sleep(ctx, hurryEvery) {
+				return
+			}
+			continue // it may have changed meanwhile
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+	}
+}
+
+// sameSources reports whether two rosters name the same agents to fetch from and to publish through.
+func sameSources(x, y tree.Roster) bool {
+	return x.Root == y.Root && x.RootAddr == y.RootAddr && x.Carrier == y.Carrier && x.Parent == y.Parent &&
+		slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)
 }

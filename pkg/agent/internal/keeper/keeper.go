@@ -1,41 +1,122 @@
-// Package keeper keeps a registry equal to the catalog. Workers reconcile the refs in a queue. Notifications
-// and the catalog fill the queue, and a sweep of the whole registry finds what no notification reported.
+// Package keeper keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
+// queue, and workers reconcile them in three steps:
 //
-// A ref is reconciled in three steps: gather collects the facts, decide returns what to do, and carryOut does
-// it.
+//  1. gather.go reads the facts. It changes no tag, no record and no state of a ref.
+//  2. reconcile.Decide returns the next step, without I/O.
+//  3. act.go takes that step, mostly by asking the Deliverer or the Publisher.
 package keeper
 
 import (
-	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"context"
+	"log/slog"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Keeper keeps this site's registry equal to the catalog.
-type Keeper struct {
-	*local.Site
-	Auditor   *audit.Auditor
-	Deliverer *deliver.Deliverer
-	History   *history.History
-	Publisher *publish.Publisher
-	Source    *source.Finder
-
-	Sweeper         *sweeper
-	RecheckRegistry work.Nudge // the registry may not answer: check it now
-
-	searchingMissing *wait.Lock // one search for missing repositories at a time
-	webhooks         *webhooks
-	warned           *warnings
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	// CheckRecord returns an error if a record's signature does not verify.
+	CheckRecord(*catalogv1.Record) error
+	Roster() tree.Roster
 }
 
-// New completes a keeper whose other parts are given.
-func New(k Keeper) *Keeper {
-	k.searchingMissing, k.RecheckRegistry, k.webhooks, k.warned = new(wait.Lock), work.NewNudge(), new(webhooks), newWarnings()
-	k.Sweeper = NewSweeper(&k)
-	return &k
+// History knows the past of the registry. *history.History implements it.
+type History interface {
+	MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
+	Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool
+	Intact(context.Context) (bool, error)
+	DeletionReported(rec *catalogv1.Record, shown bool) bool
+	LeftContent(context.Context, *catalogv1.Record) (bool, error)
+
+	CheckMarker(context.Context) (lost bool, err error)
+	ForgetOld(context.Context, catalog.Ref) error
+}
+
+// Registry is what the keeper reads in this site's registry. *local.Registry implements it.
+type Registry interface {
+	Observe(context.Context, catalog.Ref) (digest string, err error)
+	IsListed(context.Context, catalog.Ref) (bool, error)
+}
+
+// Content is the index of what the registry has. *source.Local implements it.
+type Content interface {
+	ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error)
+	IsIndexed(repo, digest string) (bool, error)
+}
+
+// Deliverer changes tags in the registry. *deliver.Deliverer implements it.
+type Deliverer interface {
+	CheckTurn(context.Context, *catalogv1.Record) error
+	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
+	Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error
+	Trim(context.Context, *catalogv1.Record) error
+	MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error)
+	Freeze(ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time) error
+	FetchAhead(context.Context, catalog.Ref) error
+}
+
+// Publisher changes the catalog. *publish.Publisher implements it.
+type Publisher interface {
+	Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool
+	AwaitsPush(k work.Key, ours string) bool
+	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
+
+	PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, seen time.Time) error
+	PublishOverwritten(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) (bool, error)
+	RecordConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string) error
+	NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error)
+
+	PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error
+	EndDeletion(context.Context, *catalogv1.Record) error
+	WithdrawDeletion(context.Context, catalog.Ref) error
+
+	ManifestPushed(ctx context.Context, repo, digest string) error
+	PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, unlisted []*catalogv1.Descriptor, err error)
+	SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, err error)
+	ForgetLost(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
+}
+
+// Announcements are the changes that the registry has reported and does not show yet.
+type Announcements interface {
+	Get(work.Key) (publish.Announcement, bool)
+	Expects(k work.Key, ours string) bool
+	NoteShown(k work.Key, ours string, asked time.Time)
+}
+
+// Keeper reconciles the refs in a queue. It has no state of its own.
+type Keeper struct {
+	Config    *config.Config
+	Env       *env.Env
+	Desired   *desired.View
+	Refs      *refs.Table
+	Queue     *work.Queue
+	Node      Node
+	Registry  Registry
+	Content   Content
+	History   History
+	Announced Announcements
+	Deliverer Deliverer
+	Publisher Publisher
+	// RepairHolds delivers the held content of a ref again.
+	RepairHolds func(context.Context, catalog.Ref) error
+	// Failed reports that work on a key has failed so many times in a row, and is tried again after a wait.
+	Failed func(key work.Key, err error, failures int, wait time.Duration)
+	// ExplainDrift returns what a person can do about a tag that was changed here.
+	ExplainDrift func(ref catalog.Ref, shown string) *treev1.Trouble
+	Events       *events.Log
+	Logger       *slog.Logger
 }

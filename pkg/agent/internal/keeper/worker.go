@@ -13,6 +13,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
+// standbyPoll bounds the time between two checks of what another member of the shared storage has done.
+const standbyPoll = 5 * time.Second
+
 // Work takes keys from the queue until ctx ends. The site must have its catalog.
 func (k *Keeper) Work(ctx context.Context) {
 	k.Queue.Serve(ctx, work.Workers, func(key work.Key) {
@@ -34,13 +37,15 @@ func (k *Keeper) Work(ctx context.Context) {
 func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm bool) {
 	failures := k.Queue.Failures(key)
 	switch {
-	case err == nil, errors.Is(err, errDeleting): // the queue has the next check of a deletion already
+	case err == nil, errors.Is(err, errPaused):
 		return 0, false
-	case errors.Is(err, registry.ErrShadow): // the repository was given back during the attempt: see FollowCatalog
+	case errors.Is(err, registry.ErrShadow): // the repository was given back during the attempt: see Follower
 		return 0, false
 	case errors.Is(err, causes.ErrChanged):
 		wait = ChangedWait(k.Env, failures)
-		k.reportChanging(key, err, failures+1, wait)
+		if failures+1 >= ChangedFailed {
+			k.Failed(key, err, failures+1, wait)
+		}
 		return wait, false
 	case errors.As(err, new(deliver.StandbyError)):
 		k.Logger.Debug("another member works on a ref", "ref", key.Repository+":"+key.Tag, "reason", err)
@@ -48,7 +53,7 @@ func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm b
 	}
 	asked := registry.RetryAfter(err)
 	wait = work.Delay(k.Env, failures, maxDelay(err), asked)
-	k.reportFailure(key, err, failures+1, wait)
+	k.Failed(key, err, failures+1, wait)
 	return wait, asked > 0
 }
 
@@ -67,23 +72,23 @@ func (k *Keeper) handle(ctx context.Context, key work.Key) error {
 	}
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	why := k.Queue.Cause(key)
-	repair := k.Source.Repairs.Get(ref.String())
+	repair := k.Refs.Repair(ref)
 	if repair > 0 {
 		why = work.Prompted // a sweep only finds work, and what was lost would seem to be restored
 	}
 	if err := k.reconcileRef(ctx, ref, why); err != nil {
 		return err
 	}
-	if repair == 0 || k.Shadows(ref.Repository) {
+	if repair == 0 || k.Desired.Shadows(ref.Repository) {
 		return nil
 	}
-	if err := k.Auditor.RepairHolds(ctx, ref); err != nil {
+	if err := k.RepairHolds(ctx, ref); err != nil {
 		return err
 	}
-	if raw, _ := k.Record(ref); catalog.Tombstone(raw) {
-		k.MarkDone(ref, raw.GetRevision()) // an earlier attempt may have failed
+	if raw, _ := k.Desired.Record(ref); catalog.Tombstone(raw) {
+		k.Refs.Done(ref, raw.GetRevision()) // an earlier attempt may have failed
 	}
-	return k.repairDone(ref, repair)
+	return k.Refs.Repaired(ref, repair)
 }
 
 // reconcileRef reconciles the tag of a ref, and delivers content that the registry should have before a tag
@@ -93,11 +98,11 @@ func (k *Keeper) reconcileRef(ctx context.Context, ref catalog.Ref, why work.Cau
 	if err != nil && !errors.As(err, new(*registry.Error)) && !errors.As(err, new(*causes.LeftOutError)) {
 		return err
 	}
-	if k.Shadows(ref.Repository) {
+	if k.Desired.Shadows(ref.Repository) {
 		return err
 	}
-	raw, _ := k.Record(ref)
-	if why != work.Prompted && !k.Ahead.Has(raw) && k.Kept.Has(k.Node.Catalog(), ref) {
+	raw, _ := k.Desired.Record(ref)
+	if why != work.Prompted && !k.Refs.HasAhead(raw) && k.Desired.Keeps(ref) {
 		k.Queue.Add(work.KeyOf(ref))
 		return err
 	}

@@ -1,34 +1,72 @@
 package local
 
 import (
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"context"
+	"errors"
+	"fmt"
+	"io"
 
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
+// fanout's own manifests are ordinary images, since some registries refuse anything else.
 const (
-	// MarkerRepository has the markers by which a wiped or restored registry is recognised, one tag for each
-	// site.
-	MarkerRepository = registry.MarkerRepository
-	// ScratchRepository is where 'fanoutctl doctor' tries what the agent may do in the registry. It always
-	// puts the same content, and removes the tag again.
-	ScratchRepository = registry.ScratchRepository
+	// EmptyLayer is their layer: a compressed tar archive without files.
+	EmptyLayer = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\xff\x63\x60\x18\x05\xa3" +
+		"\x60\x14\x8c\x54\x00\x00\x2e\xaf\xb5\xef\x00\x04\x00\x00"
+	// ownConfig is their config. It has the digest of that archive before compression.
+	ownConfig = `{"architecture":"amd64","os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":` +
+		`["sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef"]}}`
 )
 
-// MarkerKey is the key in the store of what this site knows of its marker.
-const MarkerKey = "marker"
-
-// OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
-func OwnRepository(repo string) bool { return repo == MarkerRepository || repo == ScratchRepository }
-
-// Publishable reports whether a push to a ref is published automatically.
-func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
-	if registry.IsHoldTag(ref.Tag) || OwnRepository(ref.Repository) {
-		return false
+// OwnManifest returns an empty image that has an annotation.
+func OwnManifest(label, value string) registry.Manifest {
+	describe := func(mediaType, blob string) string {
+		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, registry.DigestOf([]byte(blob)), len(blob))
 	}
-	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {
-		return false
+	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%q:%q}}`,
+		registry.MediaTypeOCIManifest, describe("application/vnd.oci.image.config.v1+json", ownConfig),
+		describe("application/vnd.oci.image.layer.v1.tar+gzip", EmptyLayer), label, value)
+	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
+}
+
+// PutOwnManifest pushes a manifest that OwnManifest returned, and its project and blobs if they are missing.
+func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
+	if err := r.EnsureRepository(ctx, repo); err != nil {
+		return err
 	}
-	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
+	for _, blob := range []string{ownConfig, EmptyLayer} {
+		if err := r.PutBlob(ctx, repo, blob); err != nil {
+			return err
+		}
+	}
+	return r.PutManifest(ctx, repo, tag, m)
+}
+
+// PutBlob pushes a small blob to a repository if that lacks it.
+func (r *Registry) PutBlob(ctx context.Context, repo, blob string) error {
+	digest := registry.DigestOf([]byte(blob))
+	_, err := r.StatBlob(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNotFound) {
+		_, err = r.PushBlob(ctx, repo, digest, InMemory(blob))
+	}
+	return err
+}
+
+// InMemory is a blob in memory that can be pushed to a registry.
+type InMemory []byte
+
+// Size implements registry.BlobSource.
+func (b InMemory) Size() int64 { return int64(len(b)) }
+
+// Wait implements registry.BlobSource.
+func (b InMemory) Wait(_ context.Context, off int64) (int64, error) { return int64(len(b)) - off, nil }
+
+// ReadAt implements registry.BlobSource.
+func (b InMemory) ReadAt(p []byte, off int64) (int, error) {
+	n := copy(p, b[min(off, int64(len(b))):])
+	if n < len(p) {
+		return n, io.EOF
+	}
+	return n, nil
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
+// CheckEvery is the time between two checks of a registry that answers. It also bounds one check.
+const CheckEvery = 10 * time.Second
+
 // RegistryState is what the last check and the last sweep found out about the registry.
 type RegistryState struct {
 	Err        error     // of the last check
@@ -48,7 +51,8 @@ type Checks struct {
 	silence context.CancelFunc
 }
 
-func newChecks() *Checks {
+// NewChecks returns the state of a registry that was not checked yet.
+func NewChecks() *Checks {
 	c := &Checks{swept: make(chan struct{})}
 	c.answers, c.silence = context.WithCancel(context.Background())
 	return c

@@ -22,49 +22,49 @@ type longSubjects struct {
 const longSubjectKeys = "long-subjects/"
 
 // NoteSubject notes the digest by which a manifest in a repository names its subject.
-func (s *Site) NoteSubject(repo, subject string) {
-	if !digests.Long(subject) || s.hasLongSubjects(repo) {
+func (r *Registry) NoteSubject(repo, subject string) {
+	if !digests.Long(subject) || r.hasLongSubjects(repo) {
 		return
 	}
-	s.subjects.mu.Lock()
-	defer s.subjects.mu.Unlock()
-	if s.subjects.repos != nil {
-		s.subjects.repos[repo] = true
+	r.subjects.mu.Lock()
+	defer r.subjects.mu.Unlock()
+	if r.subjects.repos != nil {
+		r.subjects.repos[repo] = true
 	}
-	if err := s.Store.PutValue(longSubjectKeys+repo, []byte{1}); err != nil {
-		s.Logger.Warn("a repository with SHA-512 subjects was not stored", "repository", repo, "error", err)
+	if err := r.Store.PutValue(longSubjectKeys+repo, []byte{1}); err != nil {
+		r.Logger.Warn("a repository with SHA-512 subjects was not stored", "repository", repo, "error", err)
 	}
 }
 
 // hasLongSubjects reports whether a manifest in a repository names its subject by SHA-512.
-func (s *Site) hasLongSubjects(repo string) bool {
-	s.subjects.mu.Lock()
-	defer s.subjects.mu.Unlock()
-	if s.subjects.repos == nil {
-		known, err := s.Store.Values(longSubjectKeys)
+func (r *Registry) hasLongSubjects(repo string) bool {
+	r.subjects.mu.Lock()
+	defer r.subjects.mu.Unlock()
+	if r.subjects.repos == nil {
+		known, err := r.Store.Values(longSubjectKeys)
 		if err != nil {
-			s.Logger.Warn("the repositories with SHA-512 subjects were not read", "error", err)
+			r.Logger.Warn("the repositories with SHA-512 subjects were not read", "error", err)
 			return false // the next call tries again
 		}
-		s.subjects.repos = map[string]bool{}
+		r.subjects.repos = map[string]bool{}
 		for k := range known {
-			s.subjects.repos[strings.TrimPrefix(k, longSubjectKeys)] = true
+			r.subjects.repos[strings.TrimPrefix(k, longSubjectKeys)] = true
 		}
 	}
-	return s.subjects.repos[repo]
+	return r.subjects.repos[repo]
 }
 
 // SubjectNames returns the digests by which referrers may name the given manifests. Their content must be in
 // the store.
-func (s *Site) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
-	long := s.hasLongSubjects(repo)
+func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
+	long := r.hasLongSubjects(repo)
 	var names []string
 	for _, m := range manifests {
 		names = append(names, m.Digest)
 		if !long {
 			continue
 		}
-		kept, err := s.Store.Manifest(m.Digest)
+		kept, err := r.Store.Manifest(m.Digest)
 		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
 			continue // of a platform that this site does not subscribe to
 		}

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
@@ -25,14 +24,14 @@ func TestLongSubjects_Unread(t *testing.T) {
 	if err := errors.Join(closed.Close(), works.PutValue(longSubjectKeys+"app/a", []byte{1})); err != nil {
 		t.Fatal(err)
 	}
-	s := New(&config.Config{}, "test", slog.New(slog.DiscardHandler), nil)
-	s.Store.Store = closed
-	s.NoteSubject("app/b", digests.Of(nil, "sha512:"))
-	if s.hasLongSubjects("app/a") {
+	r := &Registry{Logger: slog.New(slog.DiscardHandler)}
+	r.Store.Store = closed
+	r.NoteSubject("app/b", digests.Of(nil, "sha512:"))
+	if r.hasLongSubjects("app/a") {
 		t.Error("a closed store returns a value")
 	}
-	s.Store.Store = works
-	if !s.hasLongSubjects("app/a") {
+	r.Store.Store = works
+	if !r.hasLongSubjects("app/a") {
 		t.Error("the store is not read again")
 	}
 }

@@ -21,9 +21,15 @@ func ProjectOf(repo string) string {
 	return project
 }
 
-// Names has the names of repositories in this site's registry. It is safe for concurrent use.
+// Names has the names of repositories in this site's registry. Only the registry's client and the store use
+// these names. Everything else uses those of the catalog. Names is safe for concurrent use.
+//
+// Invariant: a repository of the registry belongs to one repository of the catalog. Another one that would
+// get the same name is refused until the first is gone, so neither overwrites the other.
 type Names struct {
 	Rules *rename.Map // nil if the names are those of the catalog
+	// InUse reports whether a repository still needs its name, because it is in the catalog or in the registry.
+	InUse func(repo string) (bool, error)
 
 	mu     sync.Mutex
 	owners map[string]string // repositories of the catalog, by their names in the registry
@@ -74,8 +80,8 @@ func (n *Names) Owner(name string) string {
 	return n.owners[name]
 }
 
-// Reassign gives the name of one repository to another, unless a third one has it now.
-func (n *Names) Reassign(name, from, to string) {
+// reassign gives the name of one repository to another, unless a third one has it now.
+func (n *Names) reassign(name, from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.owners[name] == from {
@@ -105,4 +111,39 @@ func RefAt(h *treev1.SiteHealth, ref catalog.Ref) string {
 		return ""
 	}
 	return name + ":" + ref.Tag
+}
+
+// NameHere returns the name of a repository in this site's registry, and an error if another repository has
+// that name.
+func (n *Names) NameHere(repo string) (string, error) {
+	name := n.Rules.Name(repo)
+	owner := n.Owner(name)
+	if owner == "" || owner == repo {
+		return name, nil
+	}
+	if kept, err := n.InUse(owner); err != nil || kept {
+		return name, errors.Join(err, &TakenError{Repository: repo, Name: name, Owner: owner})
+	}
+	n.reassign(name, owner, repo)
+	return name, nil
+}
+
+// CatalogName returns the repository of the catalog to which a name in the registry belongs; false: it
+// belongs to none.
+func (n *Names) CatalogName(name string) (string, bool) {
+	if n.Rules == nil {
+		return name, true
+	}
+	if repo := n.Owner(name); repo != "" {
+		return repo, true
+	}
+	return name, n.Rules.Name(name) == name
+}
+
+// Tenant returns the repository that has the name of the given one in the registry now: mostly that itself.
+func (n *Names) Tenant(repo string) string {
+	if _, err := n.NameHere(repo); !NameTaken(err) {
+		return repo
+	}
+	return n.Owner(n.Rules.Name(repo))
 }

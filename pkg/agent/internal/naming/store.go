@@ -1,7 +1,9 @@
 package naming
 
 import (
-	"strings"
+	"encoding/json"
+	"errors"
+	"fmt"
 
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -45,33 +47,26 @@ func (s Store) Forget(repo string, digests ...string) error {
 	return s.Store.Forget(s.Name(repo), digests...)
 }
 
-// nameOf returns the name in the state of a ref: that of its repository in the registry, or "" if it is the same.
-func (s Store) nameOf(ref string) string {
-	repo := ref[:max(0, strings.LastIndexByte(ref, ':'))]
-	if name := s.Name(repo); name != repo {
-		return name
+// ReadValue reads a JSON value from the store. If it is missing, v stays as it is.
+func (s Store) ReadValue(key string, v any) error {
+	b, err := s.Value(key)
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
 	}
-	return ""
-}
-
-// RefState returns no state if the ref was pushed under another name.
-func (s Store) RefState(ref string) (store.RefState, bool, error) {
-	st, known, err := s.Store.RefState(ref)
-	if err != nil || !known || st.Name != s.nameOf(ref) {
-		return store.RefState{}, false, err
+	if err != nil {
+		return err
 	}
-	return st, true, nil
+	if err := json.Unmarshal(b, v); err != nil {
+		return fmt.Errorf("value %q of the store: %w", key, err)
+	}
+	return nil
 }
 
-func (s Store) PutRefState(ref string, st store.RefState) error {
-	st.Name = s.nameOf(ref)
-	return s.Store.PutRefState(ref, st)
-}
-
-func (s Store) RefStatesOf(repo string, yield func(tag string, st store.RefState) bool) error {
-	name := s.nameOf(repo + ":")
-	return s.Store.RefStatesOf(repo, func(tag string, st store.RefState) bool {
-		return st.Name != name ||
-			yield(tag, st)
-	})
+// WriteValue writes a value to the store as JSON.
+func (s Store) WriteValue(key string, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return s.PutValue(key, b)
 }

@@ -9,7 +9,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -35,7 +35,7 @@ func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record)
 	list := Newest(func(yield func(*catalogv1.Record) bool) {
 		for raw := range o.Node.Catalog().Records() {
 			_, signature := registry.IsCosignTag(raw.GetTag())
-			gone := o.Project(raw).GetDeleted() && local.HeldReason(raw, o.Project(raw)) == ""
+			gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""
 			if (all || !signature && !gone) &&
 				catalog.MatchPatterns([]string{pattern}, nil, raw.GetRepository()) && !yield(raw) {
 				return
@@ -47,14 +47,14 @@ func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record)
 	for part := range slices.Chunk(list, countedAtOnce) {
 		counts := o.count(part, &left)
 		for i, raw := range part {
-			rec := o.Project(raw)
+			rec := o.Desired.Project(raw)
 			image := &adminv1.ImagesResponse{
 				Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
 				MediaType: rec.GetTarget().GetMediaType(), Size: size(rec), Revision: rec.GetRevision(),
 				PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
 				Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(),
 			}
-			if local.HeldReason(raw, rec) != "" {
+			if desired.HeldReason(raw, rec) != "" {
 				image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
 			}
 			if i < len(counts) && !image.GetDeleted() {

@@ -4,30 +4,59 @@ package overview
 
 import (
 	"cmp"
+	"context"
 	"slices"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/store"
 )
+
+// Existing knows the images that were in the registry before the agent. *history.History implements it.
+type Existing interface {
+	HasExisting(repository string) bool
+	DescribeExisting(catalog.Ref) string
+}
+
+// Deps is what an Overview needs.
+type Deps struct {
+	Config   *config.Config
+	Identity *identity.Source // nil without TLS
+	Node     *member.Member
+	Desired  *desired.View
+	Refs     *refs.Table
+	Registry *local.Registry // nil at a witness
+	History  Existing
+	// Manifest returns a manifest from the cache.
+	Manifest func(digest string) (store.Manifest, error)
+	// Dial returns the connection to another agent.
+	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	// Compare queues a ref whose tag was found to differ.
+	Compare func(catalog.Ref)
+}
 
 // Overview reports what this agent knows of its group and of the groups below.
 type Overview struct {
-	*local.Site
-	History *history.History
+	Deps
 
 	shown *shown
 }
 
 // New returns the overview of a site.
-func New(site *local.Site, history *history.History) *Overview {
-	o := &Overview{Site: site, History: history}
+func New(deps Deps) *Overview {
+	o := &Overview{Deps: deps}
 	o.shown = newShown(o.askShown)
 	return o
 }

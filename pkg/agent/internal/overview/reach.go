@@ -22,7 +22,7 @@ const progressTimeout = 5 * time.Second
 // group, or through its tunnel to the root of the child group on the route.
 func (o *Overview) Reach(ctx context.Context, site string) (adminv1.AdminServiceClient, error) {
 	if m := o.Node.Catalog().Member(site); m.GetFabricAddress() != "" {
-		conn, err := o.Peers.Conn(ctx, m.GetFabricAddress())
+		conn, err := o.Dial(ctx, m.GetFabricAddress())
 		if err != nil {
 			return nil, status.Error(codes.Unavailable, words.Error(err))
 		}
@@ -49,10 +49,10 @@ func (o *Overview) Reach(ctx context.Context, site string) (adminv1.AdminService
 func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string) string {
 	roster := o.Node.Roster()
 	if roster.IsRoot {
-		rec, _ := o.Record(ref)
+		rec, _ := o.Desired.Record(ref)
 		return progressIn(o.Where(ref, rec), site)
 	}
-	conn, err := o.Peers.Conn(ctx, roster.RootAddr)
+	conn, err := o.Dial(ctx, roster.RootAddr)
 	if err != nil {
 		return ""
 	}

@@ -10,10 +10,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -125,17 +123,17 @@ func (o *Overview) refsOf(ctx context.Context, req *adminv1.ReceiptsRequest) (re
 // receipt returns what this site did last with a ref. known is false if it never had to do with it.
 func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err error) {
 	snap := o.Node.Catalog()
-	st, known, err := o.Store.RefState(ref.String())
+	st, err := o.Refs.Stored(ref)
 	if err != nil {
 		return r, false, err
 	}
-	pending := o.Progress.Get(ref)
-	st = local.ForEpoch(snap, st)
+	pending := o.Refs.Pending(ref)
+	st = st.In(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
 	if pending.GetState() == "accepted" {
 		r.Revision, r.Digest, r.Accepted = pending.GetRevision(), pending.GetDigest(), true
 	}
-	return r, known || pending != nil, nil
+	return r, st.Known || pending != nil, nil
 }
 
 // look adds to a receipt what the registry shows now. If the agent does not know that yet, it compares the ref at once.
@@ -143,12 +141,12 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
-	shown, err := o.Observe(ctx, ref)
+	shown, err := o.Registry.Observe(ctx, ref)
 	if err != nil {
 		return
 	}
 	r.Asked, r.Shown = true, shown
-	if shown != r.Digest && o.Progress.Get(ref) == nil {
-		o.Queue.AddUnlessWaiting(work.KeyOf(ref))
+	if shown != r.Digest && o.Refs.Pending(ref) == nil {
+		o.Compare(ref)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -12,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -25,8 +26,8 @@ var severity = map[string]int{
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{AsOf: local.Now(), CutOff: o.CutOff(), NoRoot: o.WhyNoRoot(),
-		AccessOpenSince: local.TimestampOf(o.AccessOpenSince())}
+	t := &adminv1.TreeResponse{AsOf: timestamppb.Now(), CutOff: o.CutOff(), NoRoot: o.WhyNoRoot(),
+		AccessOpenSince: words.Timestamp(o.Node.AccessOpenSince(o.Identity))}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
 	sites := map[string][]*treev1.SiteHealth{}
@@ -161,7 +162,7 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	}
 	for _, p := range o.Node.PendingAt(h.GetSite()) {
 		switch p.GetState() {
-		case "held", "accepted", "drifted", publish.StateUnpublished:
+		case "held", "accepted", "drifted", refs.Unpublished:
 			continue // left as it is on purpose, or not published yet
 		}
 		if p.GetSince().IsValid() {

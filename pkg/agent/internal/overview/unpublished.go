@@ -5,14 +5,15 @@ import (
 	"slices"
 	"strings"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -145,7 +146,7 @@ func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 		return text
 	}
 	if set := o.Node.Catalog().Settings(); o.Config.Headquarters() && set != nil &&
-		!local.Publishable(set.GetPublish(), ref) {
+		!desired.Publishable(set.GetPublish(), ref) {
 		return ref.Repository + " is not published: see publish.repositories and publish.exclude in the " +
 			"configuration of " + o.Config.Group
 	}

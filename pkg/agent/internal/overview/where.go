@@ -13,7 +13,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -22,10 +22,10 @@ import (
 
 // Where returns the state of a ref at every site that this root knows.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
-	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: local.Now(),
+	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.Now(),
 		CutOff: o.CutOff(), NoRoot: o.WhyNoRoot()}
-	w.Digest = catalog.TagDigest(o.Project(rec))
-	if local.HeldReason(rec, o.Project(rec)) != "" {
+	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
+	if desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
 		w.Held = newestRelease(rec)
 	}
 	view := o.Node.Health(ref)
@@ -155,7 +155,7 @@ func (o *Overview) siteState(
 		pending = nil // it was left as it is for an earlier record, and a new one is delivered all the same
 	}
 	switch {
-	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.KeptAt(h.GetGroup(), ref):
+	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.Desired.KeptAt(h.GetGroup(), ref):
 		s.State, s.Want = "unsubscribed", ""
 	case h.GetCloned():
 		s.State, s.Reason, s.Trouble = "unknown", h.GetReason(), Cloned(h.GetReason())
@@ -169,7 +169,7 @@ func (o *Overview) siteState(
 			s.Reason = strings.TrimSuffix("the site does not answer; last known: "+pending.GetState()+", "+causes.Reason(pending), ", ")
 			s.Trouble.Summary = s.GetReason()
 		}
-	case o.OtherHistory(view.Group(h.GetGroup())):
+	case o.Node.OtherHistory(view.Group(h.GetGroup())):
 		s.State, s.Trouble = "unknown", OtherHistory(h.GetGroup())
 		s.Reason = s.GetTrouble().GetSummary()
 	case received && raw.GetRevision() < h.GetUnlistedBelow():
@@ -178,7 +178,7 @@ func (o *Overview) siteState(
 			"fanoutctl why asks the site itself"
 	case !h.GetStarting() && received && (h.GetPendingFrom() == 0 || rec.GetRevision() < h.GetPendingFrom()):
 		s.State, s.Digest = "delivered", want
-		if s.Reason = local.HeldReason(raw, rec); s.Reason != "" {
+		if s.Reason = desired.HeldReason(raw, rec); s.Reason != "" {
 			s.State = "held"
 		}
 	case !IsSilent(h) && !h.GetStarting() && received:
@@ -196,7 +196,7 @@ func (o *Overview) siteState(
 			s.Reason += "; " + h.GetReason()
 		}
 	}
-	if s.GetState() == "held" && local.HeldReason(raw, rec) != "" {
+	if s.GetState() == "held" && desired.HeldReason(raw, rec) != "" {
 		s.Held = newestRelease(raw)
 		r := o.Node.Catalog().Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
 		if again != nil && (r != nil || o.Config.Headquarters()) {

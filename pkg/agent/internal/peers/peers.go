@@ -48,8 +48,8 @@ type peerKey struct {
 type Peers struct {
 	identity *identity.Source
 	group    string
-	// Counted returns the handler that counts the messages with an address; it may be nil.
-	Counted func(addr string) stats.Handler
+	// counted returns the handler that counts the messages with an address; it may be nil.
+	counted func(addr string) stats.Handler
 	Dialer  *dialer
 
 	closing sync.WaitGroup // see discard
@@ -67,8 +67,8 @@ type peer struct {
 }
 
 // NewPeers returns connections for a site of a group. id is nil without TLS.
-func NewPeers(e *env.Env, id *identity.Source, group string) *Peers {
-	return &Peers{identity: id, group: group, Dialer: newDialer(e), conns: map[peerKey]*peer{}}
+func NewPeers(e *env.Env, id *identity.Source, group string, counted func(addr string) stats.Handler) *Peers {
+	return &Peers{identity: id, group: group, counted: counted, Dialer: newDialer(e), conns: map[peerKey]*peer{}}
 }
 
 // Conn returns the connection to an address for control messages.
@@ -119,8 +119,8 @@ func (p *Peers) in(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	}
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
 	opts = append(opts, callerr.Options(p.dialWatched, creds)...)
-	if p.Counted != nil {
-		opts = append(opts, grpc.WithStatsHandler(p.Counted(addr)))
+	if p.counted != nil {
+		opts = append(opts, grpc.WithStatsHandler(p.counted(addr)))
 	}
 	c, err := grpc.NewClient("passthrough:///"+addr, opts...)
 	if err != nil {

@@ -54,7 +54,7 @@ type imageConfig struct {
 func (pl *Planner) image(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
 	v := &adminv1.ImageVersion{Digest: digest}
 	for range 2 { // an index, and one of its images
-		found, err := pl.Source.LocalManifest(ctx, repository, digest)
+		found, err := pl.Content.ReadManifest(ctx, repository, digest)
 		m := manifest{}
 		if err != nil || json.Unmarshal(found.Content, &m) != nil {
 			return v

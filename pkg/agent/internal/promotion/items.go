@@ -13,7 +13,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -62,10 +62,10 @@ func (pl *Planner) Items(
 		if err != nil {
 			return nil, nil, err
 		}
-		if !local.Publishable(settings.GetPublish(), target) {
+		if !desired.Publishable(settings.GetPublish(), target) {
 			return nil, nil, overview.NotPublishable(target)
 		}
-		if fault := pl.PolicyFaults().StopsPromotion(target.Repository); fault != "" {
+		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
 			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
 		}
 		out = append(out, it)
@@ -110,15 +110,15 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 			"%s is a witness without a registry, and can't check whether %s still exists; ask another agent of "+
 				"headquarters, or push it again", pl.Config.Site, digest)
 	}
-	target, closure, err := pl.Deliverer.ReadToPublish(ctx, ref.Repository, digest)
+	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"the registry of headquarters' root %s no longer has all of %s (%s); push it again", pl.Config.Site, digest, pl.Summarize(err))
+			"the registry of headquarters' root %s no longer has all of %s (%s); push it again", pl.Config.Site, digest, pl.Explainer.Summarize(err))
 	}
 	found, err := pl.Publisher.FindReferrers(ctx, ref, closure.Manifests, nil,
 		pl.Publisher.ReferrersLeft(ref, digest))
 	if err != nil {
-		return nil, pl.CallerError(ctx, ref, err)
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
 	it.Target, it.Referrers = target, found.Found
 	return it, nil
@@ -147,7 +147,7 @@ func releasedBefore(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool
 func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
 	shown := catalog.Project(rec, pl.Config.Group)
 	for i, whole := range append([]string{catalog.TagDigest(shown)}, shown.GetHistory()...) {
-		index, err := pl.Source.LocalManifest(ctx, ref.Repository, whole)
+		index, err := pl.Content.ReadManifest(ctx, ref.Repository, whole)
 		if err != nil {
 			continue // it is gone, or the tag does not exist
 		}

@@ -12,14 +12,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/internal/phrase"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -103,7 +104,7 @@ func (pl *Planner) matching(pattern, tag string, added []string) (found, without
 	}
 	for _, repository := range added {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
-		if catalog.MatchPatterns([]string{pattern}, nil, repository) && local.Publishable(snap.Settings().GetPublish(), ref) {
+		if catalog.MatchPatterns([]string{pattern}, nil, repository) && desired.Publishable(snap.Settings().GetPublish(), ref) {
 			without = append(without, ref)
 		}
 	}
@@ -126,7 +127,7 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 				listed = false
 				break
 			}
-			if repository, ok := pl.CatalogName(name); ok && !known[repository] {
+			if repository, ok := pl.Names.CatalogName(name); ok && !known[repository] {
 				added, known[repository] = append(added, repository), true
 			}
 		}

@@ -22,7 +22,7 @@ import (
 func (pl *Planner) SetPlan(
 	ctx context.Context, req *adminv1.SetPlanRequest, user string,
 ) (*adminv1.SetPlanResponse, error) {
-	pl.WaitForLevel(ctx, catalog.PlanLevel) // else the change is refused with the reason
+	pl.Node.WaitForLevel(ctx, catalog.PlanLevel) // else the change is refused with the reason
 	resp := &adminv1.SetPlanResponse{}
 	var changes []*catalogv1.SetPlan
 	if len(req.GetFile()) > 0 {
@@ -50,7 +50,7 @@ func (pl *Planner) SetPlan(
 		changes = append(changes, &catalogv1.SetPlan{Name: name})
 	}
 	for _, c := range changes {
-		unchanged, err := pl.ChangeOrReason(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: c}})
+		unchanged, err := pl.Node.ChangeOrReason(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: c}})
 		if err != nil {
 			return nil, err
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -50,7 +50,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	for _, it := range r.GetItems() {
 		ref := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
 		refs = append(refs, ref)
-		bytes, largest := pl.Source.ContentSize(ctx, it.GetSourceRepository(), it.GetTarget())
+		bytes, largest := pl.Content.ContentSize(ctx, it.GetSourceRepository(), it.GetTarget())
 		contents = append(contents, content{ref, bytes, largest})
 	}
 	waves := map[string]string{}
@@ -215,7 +215,7 @@ func (pl *Planner) missingBytes(
 		return 0
 	case pending == nil:
 		return c.bytes
-	case pending.GetState() == "held", pending.GetState() == publish.StateUnpublished:
+	case pending.GetState() == "held", pending.GetState() == refs.Unpublished:
 		return 0
 	case pending.GetBytesLeft() > 0:
 		return pending.GetBytesLeft()

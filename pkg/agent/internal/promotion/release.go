@@ -25,7 +25,7 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 	if file == nil {
 		return nil, nil
 	}
-	if !pl.WaitForLevel(ctx, catalog.PlanLevel) {
+	if !pl.Node.WaitForLevel(ctx, catalog.PlanLevel) {
 		return nil, status.Errorf(codes.FailedPrecondition, "release files can't be used yet: upgrade all members of %s first",
 			pl.Config.Group)
 	}
@@ -147,10 +147,10 @@ func (pl *Planner) EndReplaced(ctx context.Context, by *catalogv1.Rollout, other
 		if others == catalog.OthersRollback {
 			verb = catalog.SteerRollback
 		}
-		if err := pl.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+		if err := pl.Node.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id: r.GetId(), Verb: verb, Reason: fmt.Sprintf("replaced by %s %s", by.GetRelease().GetName(), by.GetRelease().GetVersion()),
 		}}}); err != nil {
-			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Summarize(err)))
+			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Explainer.Summarize(err)))
 		}
 	}
 	return warnings

@@ -8,7 +8,7 @@ import (
 
 // Actor returns how this site learned of a push: by a webhook, or by a sweep.
 func (p *Publisher) Actor(ref catalog.Ref) string {
-	if p.history.Pushes.LastTime(ref.String()).IsZero() {
+	if p.Refs.LastPush(ref).At.IsZero() {
 		return "sweep"
 	}
 	return actorWebhook
@@ -20,7 +20,7 @@ const actorWebhook = "webhook"
 // ActorOf is Actor for the push of a digest, with the name of the user who pushed it if the registry reported
 // one.
 func (p *Publisher) ActorOf(ref catalog.Ref, digest string) string {
-	if by := p.history.Pushes.ActorOf(ref.String(), digest); by != "" {
+	if by := p.Refs.LastPush(ref).ActorOf(digest); by != "" {
 		return actorWebhook + " (" + by + ")"
 	}
 	return p.Actor(ref)

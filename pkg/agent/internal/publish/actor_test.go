@@ -4,8 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/parttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -13,14 +14,12 @@ import (
 // have a name like "webhook (bob)".
 func TestActorOf(t *testing.T) {
 	t.Parallel()
-	site := &local.Site{}
-	h := history.New(site)
-	p, ref := New(site, h, nil, nil), catalog.Ref{Repository: "app", Tag: "1"}
+	p, ref := &Publisher{Deps: Deps{Refs: parttest.New(t, agenttest.City()).Refs}}, catalog.Ref{Repository: "app", Tag: "1"}
 	if by := p.ActorOf(ref, "sha256:a"); by != "sweep" || PushedBy(by) != "" {
 		t.Errorf("without a notification: %s", by)
 	}
-	for _, name := range []string{"robot$ci+push", "alice", "webhook (bob)", ")"} {
-		h.Pushes.Add(ref.String(), "sha256:a", name, time.Now())
+	for i, name := range []string{"robot$ci+push", "alice", "webhook (bob)", ")"} {
+		p.Refs.NotePush(ref, refs.Push{Digest: "sha256:a", Actor: name, At: time.Now().Add(time.Duration(i) * time.Second)})
 		if by := p.ActorOf(ref, "sha256:a"); by != "webhook ("+name+")" || PushedBy(by) != name {
 			t.Errorf("pushed by %q: %q", name, by)
 		}

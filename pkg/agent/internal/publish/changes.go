@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -44,7 +44,7 @@ func (p *Publisher) CheckChange(ctx context.Context, k work.Key) (again time.Dur
 	if k.Digest != "" {
 		reference = k.Digest
 	}
-	digest, err := p.Observe(ctx, catalog.Ref{Repository: k.Repository, Tag: reference})
+	digest, err := p.Registry.Observe(ctx, catalog.Ref{Repository: k.Repository, Tag: reference})
 	if ctx.Err() != nil {
 		return 0
 	}
@@ -71,10 +71,10 @@ func (p *Publisher) stillExpected(k work.Key, n Announcement, digest string) boo
 	ref := catalog.Ref{Repository: k.Repository, Tag: k.Tag}
 	switch {
 	case !p.Config.Headquarters(), k.Tag == "", n.Deleted, n.Digest == "", n.shownBy(digest),
-		!local.Publishable(p.Node.Catalog().Settings().GetPublish(), ref):
+		!p.Desired.Publishes(ref):
 		return false
 	}
-	_, rec := p.Record(ref)
+	_, rec := p.Desired.Record(ref)
 	return rec == nil || !rec.GetPublishedAt().AsTime().After(n.At) &&
 		rec.GetTarget().GetDigest() != n.Digest && !slices.Contains(rec.GetHistory(), n.Digest)
 }
@@ -89,19 +89,18 @@ func (p *Publisher) AwaitsPush(k work.Key, digest string) bool {
 // reportMissing reports an announced push that the registry doesn't show, or withdraws the report.
 func (p *Publisher) reportMissing(k work.Key, n Announcement, missing bool) {
 	ref := catalog.Ref{Repository: k.Repository, Tag: k.Tag}
-	_, rec := p.Record(ref)
+	_, rec := p.Desired.Record(ref)
 	if !missing {
-		p.ClearUnpublished(ref, catalog.TagDigest(rec))
+		p.Refs.EndPublish(ref, catalog.TagDigest(rec))
 		return
 	}
-	p.Unpublished.Begin(ref, Push{Revision: rec.GetRevision(), Digest: n.Digest, At: n.At, missing: true})
-	p.Progress.Touch()
+	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: n.Digest, At: n.At, Missing: true})
 }
 
 // QueueChanged queues the refs that a notification is about.
 func (p *Publisher) QueueChanged(ctx context.Context, k work.Key) {
 	if subject, ok := registry.IsFallbackTag(k.Tag); ok {
-		p.NoteSubject(k.Repository, subject)
+		p.Registry.NoteSubject(k.Repository, subject)
 		p.subjectChanged(ctx, k.Repository, subject)
 		return
 	}

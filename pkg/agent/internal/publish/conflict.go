@@ -21,7 +21,7 @@ func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string,
 ) error {
 	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, ours))
-	target, _, err := p.Source.ReadClosure(ctx, ref.Repository, ours)
+	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, ours)
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil // it is no longer complete, so nobody can choose it
 	}
@@ -31,13 +31,13 @@ func (p *Publisher) RecordConflict(
 	c := &catalogv1.Conflict{
 		Repository: ref.Repository, Tag: ref.Tag, Target: target, Site: p.Config.Site,
 		Winner: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(), Reason: reason,
-		PushedBy:   p.history.Pushes.ActorOf(ref.String(), ours),
+		PushedBy:   p.Refs.LastPush(ref).ActorOf(ours),
 		WinnerSite: rec.GetOrigin(), WinnerPushedAt: rec.GetPushedAt(), WinnerPublishedBy: rec.GetPublishedBy(),
 	}
-	if at := p.history.Pushes.TimeOf(ref.String(), ours); !at.IsZero() {
+	if at := p.Refs.LastPush(ref).TimeOf(ours); !at.IsZero() {
 		c.PushedAt = timestamppb.New(at)
 	}
-	err = p.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
+	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
 		NoteConflict: &catalogv1.NoteConflict{Conflict: c, Current: true},
 	}})
 	if errors.Is(err, catalog.ErrConflict) {
@@ -47,5 +47,5 @@ func (p *Publisher) RecordConflict(
 		return err
 	}
 	// List the conflict first, or a sweep in between removes a hold that nothing needs.
-	return p.Hold(ctx, ref.Repository, ours)
+	return p.Registry.Hold(ctx, ref.Repository, ours)
 }

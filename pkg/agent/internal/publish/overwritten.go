@@ -4,15 +4,14 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // PublishOverwritten publishes a push at headquarters that a delivery to the same tag has overwritten.
@@ -21,17 +20,17 @@ import (
 // acknowledged and reported push is in the catalog's history, or was replaced by a later push at the same
 // registry, or is listed as a conflict.
 func (p *Publisher) PublishOverwritten(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st store.RefState, ours string,
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string,
 ) (done bool, err error) {
-	push := p.history.Pushes.Last(ref.String())
-	if !p.wasOverwritten(ref, rec, st, ours, push.Digest, push.At) {
+	push := p.Refs.LastPush(ref)
+	if !p.wasOverwritten(ref, rec, st, ours, push) {
 		return false, nil
 	}
-	target, closure, err := p.deliverer.ReadToPublish(ctx, ref.Repository, push.Digest)
+	target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, push.Digest)
 	if errors.Is(err, registry.ErrNotFound) {
 		p.Events.Warning("PushOverwritten", ref.String(), push.Digest+
 			" was pushed here during another delivery, and the registry no longer has it; push it again")
-		p.history.Pushes.Forget(ref.String(), push.Digest)
+		p.Refs.ForgetPush(ref, push.Digest)
 		return false, nil
 	}
 	if err != nil {
@@ -43,24 +42,30 @@ func (p *Publisher) PublishOverwritten(
 	}
 	// No origin: this registry no longer shows the push, so it is delivered here, too.
 	actor := p.ActorOf(ref, push.Digest)
-	got, err := p.TracePublish(ctx, local.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+	got, err := p.Tracer.TracePublish(ctx, spans.Publish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, target, here.Found, "", push.At, actor)
 	})
 	if err != nil {
-		return false, p.LeaveUnderRollout(ref, rec, ours, err)
+		return false, p.leaveUnderRollout(ref, rec, ours, err)
 	}
 	p.Logger.Info("published a push that a delivery had overwritten",
 		"ref", ref.String(), "digest", push.Digest, "revision", got.GetRevision())
 	p.Events.Normal("Published", ref.String(), push.Digest+", pushed here during another delivery")
-	p.Queue.Add(work.Key{Repository: ref.Repository, Tag: ref.Tag})
+	p.Queue.Add(work.KeyOf(ref))
 	return true, nil
+}
+
+// Overwritten reports whether PublishOverwritten has something to publish. It makes no request.
+func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool {
+	return p.wasOverwritten(ref, rec, st, ours, p.Refs.LastPush(ref))
 }
 
 // wasOverwritten reports whether a delivery replaced a push that came in between, and that nothing else has
 // published. The push must be newer than the state with which the delivery began.
 func (p *Publisher) wasOverwritten(
-	ref catalog.Ref, rec *catalogv1.Record, st store.RefState, ours, digest string, at time.Time,
+	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string, push refs.Push,
 ) bool {
+	digest, at := push.Digest, push.At
 	switch {
 	case !p.Config.Headquarters(), rec == nil, digest == "", digest == ours:
 		return false
@@ -68,9 +73,9 @@ func (p *Publisher) wasOverwritten(
 		return false
 	case digest == rec.GetTarget().GetDigest(), slices.Contains(rec.GetHistory(), digest):
 		return false
-	case p.history.PushedHere(ref, rec), !local.Publishable(p.Node.Catalog().Settings().GetPublish(), ref):
+	case p.History.PushedHere(rec), !p.Desired.Publishes(ref):
 		return false
 	}
 	// If the push is still expected, it was not overwritten.
-	return !p.Announced.Expects(work.Key{Repository: ref.Repository, Tag: ref.Tag}, ours)
+	return !p.Announced.Expects(work.KeyOf(ref), ours)
 }

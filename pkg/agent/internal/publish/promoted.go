@@ -17,7 +17,7 @@ import (
 
 // promotedFrom returns the refs in other repositories from which an image was promoted into a repository, and which have others now.
 func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
-	snap := p.Node.Catalog()
+	snap := p.Desired.Catalog()
 	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), func(source catalog.Ref) bool {
 		rec, _ := snap.Get(source)
 		return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
@@ -26,7 +26,7 @@ func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 
 // queuePromoted queues the refs in other repositories that show an image with a manifest which was promoted there.
 func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
-	snap, images := p.Node.Catalog(), map[string]map[string]bool{}
+	snap, images := p.Desired.Catalog(), map[string]map[string]bool{}
 	for _, x := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
 		if x.From.Repository != repo {
 			continue
@@ -39,7 +39,7 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 	for to, promoted := range images {
 		for rec := range snap.Repository(to) {
 			if slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }) &&
-				p.Source.IsUnder(ctx, rec, subject) {
+				p.Content.IsUnder(ctx, rec, subject) {
 				p.Queue.Add(work.Key{Repository: to, Tag: rec.GetTag()})
 			}
 		}

@@ -11,7 +11,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -21,17 +22,17 @@ import (
 func (p *Publisher) Publish(
 	ctx context.Context, ref catalog.Ref, digest string, rec *catalogv1.Record, actor string, seen time.Time,
 ) (*catalogv1.Record, error) {
-	p.history.BeforePublish(ctx, ref.Repository)
+	p.History.BeforePublish(ctx, ref.Repository)
 	var here *referrers
-	got, err := p.TracePublish(ctx, local.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
-		target, closure, err := p.deliverer.ReadToPublish(ctx, ref.Repository, digest)
+	got, err := p.Tracer.TracePublish(ctx, spans.Publish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+		target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, digest)
 		if err != nil {
 			return nil, err
 		}
 		if here, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
 			return nil, err
 		}
-		pushed := p.history.Pushes.TimeOf(ref.String(), digest)
+		pushed := p.Refs.LastPush(ref).TimeOf(digest)
 		if pushed.IsZero() {
 			pushed = time.Now()
 		}
@@ -42,14 +43,14 @@ func (p *Publisher) Publish(
 	}
 	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, got.GetRevision(), actor))
 	if !here.Out.Empty() {
-		p.Queue.Add(work.Key{Repository: ref.Repository, Tag: ref.Tag}) // so that they are reported
+		p.Queue.Add(work.KeyOf(ref)) // so that they are reported
 	}
-	if got = p.Project(got); len(got.GetReferrers()) > len(here.Found) {
+	if got = p.Desired.Project(got); len(got.GetReferrers()) > len(here.Found) {
 		// Another member has published referrers that this registry lacks. The delivery of the record puts them.
-		p.Queue.Add(work.Key{Repository: ref.Repository, Tag: ref.Tag})
+		p.Queue.Add(work.KeyOf(ref))
 		return got, nil
 	}
-	return got, p.MarkDelivered(ref, got, seen)
+	return got, p.Refs.Delivered(got, seen)
 }
 
 // Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry
@@ -68,9 +69,9 @@ func (p *Publisher) Propose(
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
-	if fault := p.PolicyFaults().StopsPush(ref.Repository); fault != "" && catalog.SignedDigest(ref.Tag) == "" {
+	if fault := p.Policies().StopsPush(ref.Repository); fault != "" && catalog.SignedDigest(ref.Tag) == "" {
 		// New referrers of an image that all groups have move no tag.
-		if held, _ := p.Node.Catalog().Get(ref); catalog.TagDigest(held) != push.GetTarget().GetDigest() {
+		if held, _ := p.Desired.Catalog().Get(ref); catalog.TagDigest(held) != push.GetTarget().GetDigest() {
 			return nil, &causes.PolicyError{Ref: ref, Fault: fault}
 		}
 	}
@@ -83,8 +84,8 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 func (p *Publisher) proposeRecord(
 	ctx context.Context, what string, ref catalog.Ref, change *catalogv1.Change, actor string,
 ) (rec *catalogv1.Record, changed bool, err error) {
-	pctx, span := p.Tracer.Start(ctx, local.SpanPropose)
-	pctx, cancel := context.WithTimeout(pctx, local.ProposeTimeout)
+	pctx, span := p.Tracer.Start(ctx, spans.Propose)
+	pctx, cancel := context.WithTimeout(pctx, member.ProposeTimeout)
 	defer cancel()
 	results, err := p.Node.Propose(pctx, actor, change)
 	if err == nil {
@@ -103,7 +104,7 @@ func (p *Publisher) proposeRecord(
 		return nil, false, fmt.Errorf("%s: %w", what, err)
 	}
 	err = fmt.Errorf("%s: %w", what, err)
-	p.EndSpan(ctx, span, ref, err)
+	p.Tracer.EndSpan(ctx, span, ref, err)
 	return nil, false, err
 }
 
@@ -119,7 +120,7 @@ func (p *Publisher) Unpublish(
 			Origin: origin, Observed: origin != "", Traceparent: p.Tracer.Traceparent(ctx),
 		}, actor)
 	}
-	return p.TracePublish(ctx, local.SpanUnpublish, ref, rec.GetTraceparent(), actor, propose)
+	return p.Tracer.TracePublish(ctx, spans.Unpublish, ref, rec.GetTraceparent(), actor, propose)
 }
 
 func (p *Publisher) proposeUnpublish(

@@ -1,31 +1,91 @@
-// Package publish enters pushes to headquarters' registries in the catalog, and reports those that are not
-// published yet.
+// Package publish enters pushes and deletions at headquarters' registries in the catalog. At every site it also
+// follows the registry's notifications, and compares the referrers of a ref with its record.
 package publish
 
 import (
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"context"
+	"log/slog"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Publisher publishes what is pushed to a registry of headquarters.
-type Publisher struct {
-	*local.Site
-	deliverer *deliver.Deliverer
-	history   *history.History
-	Source    *source.Finder
-
-	WebhookSecret   string          // required in the header Authorization; empty: none is
-	Webhooks        Webhooks        // how the registries' notifications were answered
-	Announced       *announced      // changes that the registry reported and does not show yet
-	Unpublished     Unpublished     // pushes that are not in the catalog yet
-	UnderRollout    local.RefSet    // refs that were changed here during a rollout, to process when it has ended
-	pushedReferrers pushedReferrers // referrers of which a notification came
-	relisted        history.Pushes  // when the referrers of a ref were last listed again
+// Node proposes changes of the catalog. *member.Member implements it.
+type Node interface {
+	Propose(ctx context.Context, actor string, changes ...*catalogv1.Change) ([]catalog.Result, error)
+	Change(ctx context.Context, actor string, c *catalogv1.Change) error
+	IsRoot() bool
 }
 
-// New returns a Publisher for a site.
-func New(site *local.Site, h *history.History, s *source.Finder, d *deliver.Deliverer) *Publisher {
-	return &Publisher{Site: site, history: h, Source: s, deliverer: d, Announced: newAnnounced()}
+// History knows the past of the registry. *history.History implements it.
+type History interface {
+	BeforePublish(ctx context.Context, repo string)
+	PushedHere(*catalogv1.Record) bool
+}
+
+// Deliverer restores tags and referrers that the registry lacks. *deliver.Deliverer implements it.
+type Deliverer interface {
+	CheckTurn(context.Context, *catalogv1.Record) error
+	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
+}
+
+// Queue has the refs that must be compared with their records.
+type Queue interface {
+	Add(work.Key)
+	Later(work.Key, time.Duration)
+	Failures(work.Key) int
+}
+
+// Deps is what a Publisher needs.
+type Deps struct {
+	Config    *config.Config
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Content   *source.Local
+	Store     naming.Store
+	Desired   *desired.View
+	Refs      *refs.Table
+	Node      Node
+	History   History
+	Deliverer Deliverer
+	Queue     Queue
+	// Policies returns the faults of the current policies.
+	Policies   func() *faults.Policies
+	Promotions *promoted.Index
+
+	Counts *metrics.Counts
+	Events *events.Log
+	Tracer spans.Tracer
+	Logger *slog.Logger
+}
+
+// Publisher publishes what is pushed to a registry of headquarters. It owns what the registry's notifications
+// have said.
+type Publisher struct {
+	Deps
+	Webhooks        Webhooks        // how the notifications were answered
+	Announced       *announced      // changes that the registry reported and does not show yet
+	pushedReferrers pushedReferrers // referrers of which a notification came
+}
+
+// Open returns a Publisher, which knows when an earlier process last accepted a webhook.
+func Open(deps Deps) (*Publisher, error) {
+	p := &Publisher{Deps: deps, Announced: newAnnounced()}
+	err := p.Store.ReadValue(acceptedKey, &p.Webhooks.Stored)
+	p.Webhooks.accepted = p.Webhooks.Stored
+	return p, err
 }

@@ -36,7 +36,7 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 	p.pushedReferrers.add(repo, push.Subject.GetDigest(), &catalogv1.Descriptor{
 		MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content)), ArtifactType: push.ArtifactType,
 	})
-	p.NoteSubject(repo, push.Subject.GetDigest())
+	p.Registry.NoteSubject(repo, push.Subject.GetDigest())
 	p.subjectChanged(ctx, repo, push.Subject.GetDigest())
 	return nil
 }
@@ -73,8 +73,8 @@ func (n *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
 
 // subjectChanged queues the refs whose records contain a manifest.
 func (p *Publisher) subjectChanged(ctx context.Context, repo, subject string) {
-	for rec := range p.Node.Catalog().Repository(repo) {
-		if !catalog.Tombstone(rec) && p.Source.IsUnder(ctx, rec, subject) {
+	for rec := range p.Desired.Catalog().Repository(repo) {
+		if !catalog.Tombstone(rec) && p.Content.IsUnder(ctx, rec, subject) {
 			p.Queue.Add(work.Key{Repository: repo, Tag: rec.GetTag()})
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -83,7 +83,7 @@ func byDigest(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDige
 func (p *Publisher) listReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, r *referrers,
 ) (all []*catalogv1.Descriptor, err error) {
-	subjects, err := p.SubjectNames(ref.Repository, manifests)
+	subjects, err := p.Registry.SubjectNames(ref.Repository, manifests)
 	if err != nil {
 		return nil, err
 	}
@@ -122,13 +122,13 @@ func (p *Publisher) readReferrers(
 ) (manifests []registry.Manifest, err error) {
 	closures, errs := make([]registry.Closure, len(list)), make([]error, len(list))
 	err = work.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
-		done, err := p.deliverer.Heavy.Take(ctx, list[i].GetSize())
+		done, err := p.Content.Heavy.Take(ctx, list[i].GetSize())
 		if err != nil {
 			return err
 		}
 		defer done()
 		var target *catalogv1.Descriptor
-		target, closures[i], err = p.deliverer.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
+		target, closures[i], err = p.Content.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
 		switch {
 		case err == nil:
 		case target == nil && errors.Is(err, registry.ErrNotFound):
@@ -169,8 +169,8 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 	case errors.Is(err, registry.ErrNotFound):
 		return true
 	case !errors.As(err, new(*registry.Error)):
-		return deliver.InvalidContent(err)
-	case p.Queue.Failures(work.Key{Repository: ref.Repository, Tag: ref.Tag}) < triesBeforeLeftOut:
+		return source.InvalidContent(err)
+	case p.Queue.Failures(work.KeyOf(ref)) < triesBeforeLeftOut:
 		return false
 	}
 	_, err = p.Registry.Resolve(ctx, ref.Repository, ref.Tag)
@@ -180,7 +180,7 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 // ReferrersLeft returns how many more referrers fit into the record of a ref if a target is published under
 // it.
 func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
-	snap := p.Node.Catalog()
+	snap := p.Desired.Catalog()
 	raw, _ := snap.Get(ref)
 	return snap.ReferrersLeft(raw, target)
 }
@@ -196,7 +196,7 @@ func (p *Publisher) PublishReferrers(
 		return false, nil, nil
 	}
 	defer func() { p.referrersPublished(ref, rec, err) }()
-	_, closure, err := p.Source.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
+	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
 	if err != nil {
 		return false, nil, err
 	}
@@ -230,12 +230,12 @@ func (p *Publisher) PublishReferrers(
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, rec.GetTarget(), fresh, p.Config.Site, rec.GetPushedAt().AsTime(), actor)
 	}
-	got, err := p.TracePublish(ctx, local.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
+	got, err := p.Tracer.TracePublish(ctx, spans.Referrers, ref, rec.GetTraceparent(), actor, propose)
 	if err != nil {
 		return false, nil, err
 	}
 	p.Events.Normal("ReferrersPublished", ref.String(),
 		fmt.Sprintf("%s, revision %d", words.Count(len(fresh), "new referrer"), got.GetRevision()))
-	p.Queue.Add(work.Key{Repository: ref.Repository, Tag: ref.Tag})
+	p.Queue.Add(work.KeyOf(ref))
 	return true, nil, nil
 }

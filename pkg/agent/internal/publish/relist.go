@@ -5,21 +5,15 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
-
-// relistEvery is the least time between two attempts to list the referrers of a ref again. Some registries
-// accept referrers and never list them.
-const relistEvery = 5 * time.Second
 
 // SyncReferrers compares the referrers of a ref, whose tag is correct, with its record. At headquarters it
 // publishes new ones. Everywhere it lists those again that the registry no longer lists, because a client may
@@ -44,27 +38,25 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 func (p *Publisher) relist(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, unlisted []*catalogv1.Descriptor,
 ) (changed bool, err error) {
-	if err := p.deliverer.CheckTurn(ctx, ref, rec); err != nil {
+	if err := p.Deliverer.CheckTurn(ctx, rec); err != nil {
 		return false, err
 	}
-	if wait := relistEvery - time.Since(p.relisted.LastTime(ref.String())); wait > 0 {
-		p.Queue.Later(work.Key{Repository: ref.Repository, Tag: ref.Tag}, wait)
+	if !p.Refs.Relist(ref) {
 		return false, nil
 	}
-	p.relisted.Add(ref.String(), "", "", time.Now())
 	lost, err := p.ForgetLost(ctx, ref, unlisted)
 	if err != nil || lost == 0 {
 		return false, err
 	}
 	p.Events.Normal("ReferrersEntered", ref.String(), words.Count(lost, "referrer")+" that the registry no longer listed")
-	return true, p.deliverer.Deliver(ctx, ref, rec, rec.GetTarget().GetDigest())
+	return true, p.Deliverer.Deliver(ctx, rec, rec.GetTarget().GetDigest())
 }
 
 // UnlistedReferrers returns the referrers of a record that this registry does not list.
 func (p *Publisher) UnlistedReferrers(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
 ) ([]*catalogv1.Descriptor, error) {
-	_, closure, err := p.Source.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
+	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +86,7 @@ func (r *referrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor {
 func (p *Publisher) ForgetLost(
 	ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor,
 ) (lost int, err error) {
-	set := p.Node.Catalog().Settings().GetDrift()
+	set := p.Desired.Catalog().Settings().GetDrift()
 	changed, deleted := set.GetChanged(), set.GetDeleted()
 	if p.Config.Headquarters() {
 		changed, deleted = "repair", "report"

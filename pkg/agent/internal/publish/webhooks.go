@@ -8,7 +8,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 )
 
 const (
@@ -41,26 +41,18 @@ const (
 	FirstSweepTime = time.Minute
 )
 
-// LoadWebhooks reads when an earlier process last accepted a webhook.
-func (p *Publisher) LoadWebhooks() error {
-	w := &p.Webhooks
-	err := p.ReadValue(acceptedKey, &w.Stored)
-	w.accepted = w.Stored
-	return err
-}
-
 // WebhookAccepted notes an accepted webhook.
 func (p *Publisher) WebhookAccepted() {
 	if now := time.Now(); p.Webhooks.Accept(now) {
-		if err := p.WriteValue(acceptedKey, now); err != nil {
+		if err := p.Store.WriteValue(acceptedKey, now); err != nil {
 			p.Logger.Warn("storing the time of the last webhook failed", "error", err)
 		}
 	}
 }
 
-// PushMissed notes that a push was found without a notification. It does not count pushes that the first
+// pushMissed notes that a push was found without a notification. It does not count pushes that the first
 // sweep finds: they may have been announced while the agent was stopped.
-func (p *Publisher) PushMissed() {
+func (p *Publisher) pushMissed() {
 	swept := p.Checks.State().SweptSince
 	if !swept.IsZero() && time.Since(swept) > FirstSweepTime {
 		p.Webhooks.miss()
@@ -70,7 +62,7 @@ func (p *Publisher) PushMissed() {
 // PolledAt returns when the registry was last compared with the catalog, if headquarters' registry sends no
 // notifications. Newer pushes are then unknown. Otherwise it returns the zero time.
 func (p *Publisher) PolledAt() time.Time {
-	if p.Registry == nil || !p.Config.Headquarters() || p.Embedded != nil || p.Webhooks.come() {
+	if p.Registry == nil || !p.Config.Headquarters() || p.Config.Registry.Type == "embedded" || p.Webhooks.come() {
 		return time.Time{}
 	}
 	return p.Checks.State().Compared
@@ -197,6 +189,6 @@ const CompareSecret = "have the registry send the whole text of the file webhook
 // it is not sent again and again.
 func (p *Publisher) ReportWebhooks(h *treev1.SiteHealth) {
 	if r := p.Webhooks.Refusal(); r.Count > 0 {
-		h.WebhooksRefusedSince, h.WebhookRefusal, h.WebhookRefusalKind = local.TimestampOf(r.Since), r.Why, r.Kind
+		h.WebhooksRefusedSince, h.WebhookRefusal, h.WebhookRefusalKind = words.Timestamp(r.Since), r.Why, r.Kind
 	}
 }

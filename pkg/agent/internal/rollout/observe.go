@@ -11,7 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -269,7 +269,7 @@ func (o *observer) signature(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, group *treev1.GroupHealth, h *treev1.SiteHealth, ref catalog.Ref,
 ) (state, reason string) {
 	switch o.pending(h.GetSite(), ref).GetState() {
-	case "held", "accepted", "drifted", publish.StateUnpublished:
+	case "held", "accepted", "drifted", refs.Unpublished:
 		return catalog.ObservedDelivered, ""
 	}
 	if state, reason = o.site(r, g, group, h, ref); state != catalog.ObservedDelivered {
@@ -302,7 +302,7 @@ func (o *observer) site(
 	}
 	p := o.pending(h.GetSite(), ref)
 	failures := o.failures.since(failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}, p.GetAttempts())
-	replaced := p.GetState() == "held" && p.GetPushed() || p.GetState() == publish.StateUnpublished
+	replaced := p.GetState() == "held" && p.GetPushed() || p.GetState() == refs.Unpublished
 	switch {
 	case p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom():
 		return catalog.ObservedPending, "more refs are pending there than the site lists"
@@ -323,7 +323,7 @@ func (o *observer) site(
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
 			ref, shownIn(p))
-	case p.GetState() == "held", p.GetState() == publish.StateUnpublished:
+	case p.GetState() == "held", p.GetState() == refs.Unpublished:
 		return catalog.ObservedStaged, p.GetReason()
 	case p.GetState() == "drifted":
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,

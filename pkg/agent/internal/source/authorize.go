@@ -9,7 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -21,9 +21,9 @@ import (
 const catchUpTime = 3 * time.Second
 
 // AuthorizePeer returns an error unless the caller's TLS identity is that of a site and its group. People are no
-// sites, also those of the same group.
-func (f *Finder) AuthorizePeer(ctx context.Context, group, site string) error {
-	if f.Identity == nil {
+// sites, also those of the same group. Without TLS every caller is accepted.
+func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
+	if !tls {
 		return nil
 	}
 	id, ok := identity.PeerID(ctx)
@@ -39,24 +39,24 @@ func (f *Finder) AuthorizePeer(ctx context.Context, group, site string) error {
 // Authorize returns an error unless a site may read digests for a purpose: they must lie under a record in
 // the scope of its group. If far is set, manifests that are needed to find that out may come from other
 // sites. It is the Authorize of transfer.ServerConfig.
-func (f *Finder) Authorize(
+func (srv *Server) Authorize(
 	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, far bool, digests ...string,
 ) error {
-	if err := f.AuthorizePeer(ctx, c.GetGroup(), c.GetSite()); err != nil {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil {
 		return err
 	}
-	if strings.HasPrefix(f.Config.Group, c.GetGroup()+"/") {
-		return f.authorizeAbove(ctx, p, digests...)
+	if strings.HasPrefix(srv.Config.Group, c.GetGroup()+"/") {
+		return srv.authorizeAbove(ctx, p, digests...)
 	}
-	sameGroup := c.GetGroup() == f.Config.Group
-	if !sameGroup && !strings.HasPrefix(c.GetGroup(), f.Config.Group+"/") {
-		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, c.GetGroup(), f.Config.Group)
+	sameGroup := c.GetGroup() == srv.Config.Group
+	if !sameGroup && !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") {
+		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, c.GetGroup(), srv.Config.Group)
 	}
 	ref := refOf(p)
-	snap, rec := f.waitForRevision(ctx, ref, p.GetRevision())
+	snap, rec := srv.waitForRevision(ctx, ref, p.GetRevision())
 	if rec.GetRevision() < p.GetRevision() {
 		return fmt.Errorf("%w: %s has not seen revision %d of %s yet",
-			transfer.ErrUnavailable, f.Config.Site, p.GetRevision(), ref)
+			transfer.ErrUnavailable, srv.Config.Site, p.GetRevision(), ref)
 	}
 	if !sameGroup {
 		group, ok := snap.Group(c.GetGroup())
@@ -71,19 +71,19 @@ func (f *Finder) Authorize(
 	var elsewhere findManifest
 	if far || !sameGroup {
 		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
-			return f.manifestFor(ctx, c, p, digest)
+			return srv.manifestFor(ctx, c, p, digest)
 		}
 	}
-	return f.checkUnder(ctx, ref, root, digests, elsewhere)
+	return srv.checkUnder(ctx, ref, root, digests, elsewhere)
 }
 
 // checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read
 // through elsewhere, if it is set.
-func (f *Finder) checkUnder(
+func (srv *Server) checkUnder(
 	ctx context.Context, ref catalog.Ref, root *catalogv1.Descriptor, digests []string, elsewhere findManifest,
 ) error {
-	set, err := f.closureWith(ctx, digests, root, func(ctx context.Context, d string) (registry.Manifest, error) {
-		m, err := f.manifestOr(ctx, ref.Repository, d, elsewhere)
+	set, err := srv.Local.closureWith(ctx, digests, root, func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := srv.manifestOr(ctx, ref.Repository, d, elsewhere)
 		return registry.Manifest(m), err
 	})
 	if err != nil {
@@ -99,15 +99,15 @@ func (f *Finder) checkUnder(
 
 // waitForRevision waits a moment until this member has a revision of a ref: the caller may have received it
 // earlier.
-func (f *Finder) waitForRevision(
+func (srv *Server) waitForRevision(
 	ctx context.Context, ref catalog.Ref, revision uint64,
 ) (*catalog.Snapshot, *catalogv1.Record) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
 	defer cancel()
-	changed, stop := f.Node.Watch()
+	changed, stop := srv.Node.Watch()
 	defer stop()
 	for {
-		snap := f.Node.Catalog()
+		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
 		if ok && rec.GetRevision() >= revision {
 			return snap, rec
@@ -122,7 +122,7 @@ func (f *Finder) waitForRevision(
 
 // rootOf returns the root of a record with a digest. Former targets count, too.
 func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
-	for _, d := range local.Roots(rec) {
+	for _, d := range desired.Roots(rec) {
 		if d.GetDigest() == digest {
 			return d
 		}
@@ -138,14 +138,14 @@ func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 // authorizeAbove returns an error unless digests lie under a record of this group. A group above asks for
 // them when it has lost them, so its revision may be older or newer. It gets nothing that is outside of this
 // group's scope.
-func (f *Finder) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
+func (srv *Server) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
 	ref := refOf(p)
-	rec, ok := f.Node.Catalog().Get(ref)
+	rec, ok := srv.Node.Catalog().Get(ref)
 	root := rootOf(rec, p.GetRoot())
 	if !ok || root == nil {
 		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, p.GetRoot(), ref)
 	}
-	return f.checkUnder(ctx, ref, root, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
-		return f.nearbyManifest(ctx, p, digest)
+	return srv.checkUnder(ctx, ref, root, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
+		return srv.nearbyManifest(ctx, p, digest)
 	})
 }

@@ -30,33 +30,33 @@ const (
 )
 
 // ChildrenWith returns the children whose scope includes a repository, in a random order.
-func (f *Finder) ChildrenWith(repository string) []transfer.Source {
-	snap := f.Node.Catalog()
+func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
+	snap := n.Node.Catalog()
 	var out []transfer.Source
-	for _, t := range f.Node.Tunnels() {
+	for _, t := range n.Node.Tunnels() {
 		if g, ok := snap.Group(t.Group); ok && catalog.MatchScope(g.GetDemand(), repository) {
 			out = append(out, transfer.Source{Site: t.Site, Addr: BelowScheme + t.Group, Upstream: true})
 		}
 	}
-	f.Env.Rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
+	n.Env.Rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	return out
 }
 
 // FindBelow returns children that have, or below which there is, a complete blob. It is the Resort of
 // transfer.Config: the fetcher calls it when no other source has the blob.
-func (f *Finder) FindBelow(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
+func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var found []transfer.Source
 	var g errgroup.Group
 	g.SetLimit(maxAsked)
-	for _, s := range f.ChildrenWith(req.Repository) {
+	for _, s := range n.ChildrenWith(req.Repository) {
 		if ctx.Err() != nil {
 			break
 		}
 		g.Go(func() error {
-			if len(f.withWholeBlob(ctx, req, []transfer.Source{s})) == 0 {
+			if len(n.withWholeBlob(ctx, req, []transfer.Source{s})) == 0 {
 				return nil
 			}
 			mu.Lock()
@@ -69,51 +69,51 @@ func (f *Finder) FindBelow(ctx context.Context, req transfer.Request) ([]transfe
 	}
 	_ = g.Wait()
 	if len(found) == 0 {
-		return nil, f.checkOrigin(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+		return nil, n.checkOrigin(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	}
 	return found, nil
 }
 
 // checkOrigin returns an error if a ref was pushed at a member of this group that is not connected now: it
 // may be the only site with the content.
-func (f *Finder) checkOrigin(ref catalog.Ref) error {
-	rec, ok := f.Node.Catalog().Get(ref)
-	roster, origin := f.Node.Roster(), rec.GetOrigin()
-	if !ok || roster.Root == "" || origin == "" || origin == f.Config.Site {
+func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
+	rec, ok := n.Node.Catalog().Get(ref)
+	roster, origin := n.Node.Roster(), rec.GetOrigin()
+	if !ok || roster.Root == "" || origin == "" || origin == n.Config.Site {
 		return nil
 	}
 	if slices.ContainsFunc(roster.Members, func(m tree.Peer) bool { return m.Site == origin }) {
 		return nil // it is connected
 	}
 	isMember := func(m *catalogv1.Member) bool { return m.GetSite() == origin }
-	if !slices.ContainsFunc(f.Node.Catalog().Members(), isMember) {
+	if !slices.ContainsFunc(n.Node.Catalog().Members(), isMember) {
 		return nil // it belongs to another group, or was removed
 	}
 	return &transfer.SilentError{Site: origin}
 }
 
 // FindNearby returns a member of this group, or a site below, that has a complete blob.
-func (f *Finder) FindNearby(
+func (n *Neighbors) FindNearby(
 	ctx context.Context, p *transferv1.Purpose, digest string,
 ) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {
-	p = f.withKnownRevision(p)
+	p = n.withKnownRevision(p)
 	req := requestOf(p, digest)
-	sources := f.withWholeBlob(ctx, req, f.otherMembers())
+	sources := n.withWholeBlob(ctx, req, n.otherMembers())
 	if len(sources) == 0 {
-		sources, _ = f.FindBelow(ctx, req)
+		sources, _ = n.FindBelow(ctx, req)
 	}
 	for _, s := range sources {
-		if client, err := f.DialTransfer(ctx, s.Addr); err == nil {
+		if client, err := n.DialTransfer(ctx, s.Addr); err == nil {
 			return client, p, nil
 		}
 	}
-	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, f.Config.Group, digest)
+	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, n.Config.Group, digest)
 }
 
 // withKnownRevision lowers the revision in a purpose from a group above to the one that this group has.
 // Another member would wait for a newer one.
-func (f *Finder) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
-	rec, _ := f.Node.Catalog().Get(refOf(p))
+func (n *Neighbors) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
+	rec, _ := n.Node.Catalog().Get(refOf(p))
 	return &transferv1.Purpose{
 		Repository: p.GetRepository(), Tag: p.GetTag(), Root: p.GetRoot(),
 		Revision: min(p.GetRevision(), rec.GetRevision()),

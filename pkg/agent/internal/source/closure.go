@@ -8,7 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -31,8 +31,6 @@ type closures struct {
 // maxClosureDigests bounds the digests in closures.
 const maxClosureDigests = 500_000
 
-func newClosures() *closures { return &closures{sets: map[string]Closure{}} }
-
 func (c *closures) get(root string) Closure {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -43,7 +41,7 @@ func (c *closures) get(root string) Closure {
 func (c *closures) Put(root string, set Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.count+len(set) > maxClosureDigests {
+	if c.sets == nil || c.count+len(set) > maxClosureDigests {
 		c.sets, c.count = map[string]Closure{}, 0
 	}
 	c.sets[root] = set
@@ -52,8 +50,8 @@ func (c *closures) Put(root string, set Closure) {
 
 // Closure returns the closure of a root for the platforms that this site subscribes to. It reads manifests
 // with get.
-func (f *Finder) Closure(ctx context.Context, root *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
-	return f.closureFor(ctx, f.Wants, root, get)
+func (l *Local) Closure(ctx context.Context, root *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
+	return l.closureFor(ctx, l.Platforms, root, get)
 }
 
 func closureKey(p registry.PlatformSelector, root string) string {
@@ -63,11 +61,11 @@ func closureKey(p registry.PlatformSelector, root string) string {
 	return root + " for " + p.String()
 }
 
-func (f *Finder) closureFor(
+func (l *Local) closureFor(
 	ctx context.Context, p registry.PlatformSelector, root *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
 	key := closureKey(p, root.GetDigest())
-	if set := f.Closures.get(key); set != nil {
+	if set := l.Closures.get(key); set != nil {
 		return set, nil
 	}
 	var names []string // by SHA-512
@@ -92,22 +90,22 @@ func (f *Finder) closureFor(
 	for _, name := range names {
 		set[name] = true
 	}
-	f.Closures.Put(key, set)
+	l.Closures.Put(key, set)
 	return set, nil
 }
 
 // IsUnder reports whether a digest lies under the target or a referrer of a record, as far as the manifests
 // are here.
-func (f *Finder) IsUnder(ctx context.Context, rec *catalogv1.Record, digest string) bool {
+func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest string) bool {
 	get := func(ctx context.Context, d string) (registry.Manifest, error) {
-		m, err := f.LocalManifest(ctx, rec.GetRepository(), d)
+		m, err := l.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
-	for _, root := range local.Roots(rec) {
+	for _, root := range desired.Roots(rec) {
 		if root.GetDigest() == digest {
 			return true
 		}
-		if set, err := f.Closure(ctx, root, get); err == nil && set.has(digest) {
+		if set, err := l.Closure(ctx, root, get); err == nil && set.has(digest) {
 			return true
 		}
 	}
@@ -116,9 +114,9 @@ func (f *Finder) IsUnder(ctx context.Context, rec *catalogv1.Record, digest stri
 
 // ClosureSize returns the bytes of everything under a record's target; 0 if the manifests are not in the
 // cache.
-func (f *Finder) ClosureSize(rec *catalogv1.Record) int64 {
+func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		m, err := f.Store.Manifest(digest)
+		m, err := l.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
 	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, rec.GetTarget())
@@ -138,9 +136,9 @@ func ClosureBytes(c registry.Closure) int64 {
 }
 
 // isLayer reports whether a digest under a root is known to be a blob.
-func (f *Finder) isLayer(root, digest string) bool {
-	for _, p := range []registry.PlatformSelector{{}, f.Wants} {
-		if set := f.Closures.get(closureKey(p, root)); set.has(digest) {
+func (l *Local) isLayer(root, digest string) bool {
+	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
+		if set := l.Closures.get(closureKey(p, root)); set.has(digest) {
 			return !set[digest]
 		}
 	}
@@ -149,22 +147,22 @@ func (f *Finder) isLayer(root, digest string) bool {
 
 // closureWith returns a closure of a root that has the digests, if they lie under it. It prefers the one for
 // this site's platforms, which needs fewer manifests.
-func (f *Finder) closureWith(
+func (l *Local) closureWith(
 	ctx context.Context, digests []string, root *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
-	if !f.Wants.All() {
-		set, err := f.Closure(ctx, root, get)
+	if !l.Platforms.All() {
+		set, err := l.Closure(ctx, root, get)
 		if err == nil && !slices.ContainsFunc(digests, func(d string) bool { return !set.has(d) }) {
 			return set, nil
 		}
 	}
-	return f.closureFor(ctx, registry.PlatformSelector{}, root, get)
+	return l.closureFor(ctx, registry.PlatformSelector{}, root, get)
 }
 
 // ContentSize returns the size of everything under a root, and of its largest blob; 0 if the manifests are not here.
-func (f *Finder) ContentSize(ctx context.Context, repo string, root *catalogv1.Descriptor) (bytes, largest int64) {
+func (l *Local) ContentSize(ctx context.Context, repo string, root *catalogv1.Descriptor) (bytes, largest int64) {
 	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
-		m, err := f.LocalManifest(ctx, repo, digest)
+		m, err := l.ReadManifest(ctx, repo, digest)
 		return registry.Manifest(m), err
 	}, root)
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -22,18 +21,18 @@ const foreignTimeout = liveness.Timeout
 
 // FindForeign reports whether a source has a foreign layer that this site lacks. After an error that is
 // unknown; a *transfer.OlderVersionError says that a source must be upgraded first.
-func (f *Finder) FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error) {
+func (x *Sites) FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
 	defer cancel()
-	hq := f.Config.Headquarters()
-	sources, unknown := f.Sources(ctx, requestOf(p, digest))
+	hq := x.Config.Headquarters()
+	sources, unknown := x.Sources(ctx, requestOf(p, digest))
 	if hq && errors.Is(unknown, causes.ErrNoMember) {
 		unknown = nil
 	}
-	certain := f.HasWhole(p)
+	certain := x.Local.HasWhole(p)
 	var older *transfer.OlderVersionError
 	for _, s := range sources {
-		has, sure, err := f.askForeign(ctx, s, p, digest)
+		has, sure, err := x.askForeign(ctx, s, p, digest)
 		switch {
 		case has:
 			return true, nil
@@ -48,10 +47,10 @@ func (f *Finder) FindForeign(ctx context.Context, p *transferv1.Purpose, digest 
 		}
 	}
 	// Ask sites below only for what this group may have lost: new images come to headquarters first.
-	lost := f.Repairs.Get(p.GetRepository()+":"+p.GetTag()) > 0
+	lost := x.Refs.Repair(refOf(p)) > 0
 	if lost || hq && !certain {
-		for _, s := range f.ChildrenWith(p.GetRepository()) {
-			has, sure, _ := f.askForeign(ctx, s, p, digest)
+		for _, s := range x.ChildrenWith(p.GetRepository()) {
+			has, sure, _ := x.askForeign(ctx, s, p, digest)
 			if has {
 				return true, nil
 			}
@@ -72,15 +71,15 @@ func (f *Finder) FindForeign(ctx context.Context, p *transferv1.Purpose, digest 
 // askForeign asks one source. It returns sure if the source lacks the layer, and either shows the image
 // without it or knows that its own sources lack it, too. Versions that don't support foreign layers reject
 // the request.
-func (f *Finder) askForeign(
+func (x *Sites) askForeign(
 	ctx context.Context, s transfer.Source, p *transferv1.Purpose, digest string,
 ) (has, sure bool, err error) {
-	client, err := f.DialTransfer(ctx, s.Addr)
+	client, err := x.DialTransfer(ctx, s.Addr)
 	if err != nil {
 		return false, false, err
 	}
 	resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
-		Caller: f.Caller(), Purpose: p, Digests: []string{digest}, AskSources: s.ReadThrough,
+		Caller: x.Caller(), Purpose: p, Digests: []string{digest}, AskSources: s.ReadThrough,
 	})
 	err = transfer.FromStatus(err)
 	switch {
@@ -94,24 +93,24 @@ func (f *Finder) askForeign(
 
 // ConfirmMissing returns which of the blobs that this site lacks are missing at its sources, too, and whether
 // that is certain. It is the ConfirmMissing of transfer.ServerConfig.
-func (f *Finder) ConfirmMissing(
+func (srv *Server) ConfirmMissing(
 	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
 ) (still []string, certain bool) {
-	p, whole := req.GetPurpose(), f.HasWhole(req.GetPurpose())
-	sameGroup := req.GetCaller().GetGroup() == f.Config.Group
+	p, whole := req.GetPurpose(), srv.Local.HasWhole(req.GetPurpose())
+	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
 	switch {
 	case !req.GetAskSources():
 		return missing, whole
-	case sameGroup && f.Config.Headquarters():
-		if whole || !f.Node.IsRoot() {
+	case sameGroup && srv.Config.Headquarters():
+		if whole || !srv.Node.IsRoot() {
 			return missing, whole
 		}
-	case sameGroup && !f.Node.Roster().IsCarrier:
+	case sameGroup && !srv.Node.Roster().IsCarrier:
 		return missing, whole
 	}
 	certain = true
 	for _, digest := range missing {
-		has, err := f.FindForeign(ctx, p, digest)
+		has, err := srv.FindForeign(ctx, p, digest)
 		if has {
 			continue
 		}
@@ -119,14 +118,4 @@ func (f *Finder) ConfirmMissing(
 		certain = certain && (err == nil || errors.As(err, new(*transfer.OlderVersionError)))
 	}
 	return still, certain
-}
-
-// HasWhole reports whether this site's registry works and has everything that a delivery puts under a root. If the site
-// subscribes to some platforms only, a missing layer may belong to another platform.
-func (f *Finder) HasWhole(p *transferv1.Purpose) bool {
-	if f.Registry == nil || !f.Wants.All() || f.Checks.State().Err != nil {
-		return false
-	}
-	held, err := f.Store.Marked(p.GetRepository(), store.Held, p.GetRoot())
-	return err == nil && held
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -14,148 +13,62 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/liveness"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// LocalManifest returns a manifest from the cache or this site's registry.
-func (f *Finder) LocalManifest(ctx context.Context, repo, digest string) (store.Manifest, error) {
-	m, err := f.Store.Manifest(digest)
-	if err == nil || !errors.Is(err, store.ErrNotFound) {
-		return m, err
-	}
-	if f.Registry == nil {
-		return m, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
-	}
-	rm, err := f.Registry.Manifest(ctx, repo, digest)
-	if err != nil {
-		return m, fmt.Errorf("manifest %s: %w", digest, transferError(err))
-	}
-	m = store.Manifest(rm)
-	if err := f.keepManifest(m); err != nil {
-		return m, err
-	}
-	if err := f.Store.MarkManifests(repo, store.Held, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
-		return m, err
-	}
-	return m, nil
-}
-
-// keepManifest caches a manifest. If the disk is full, the manifest is used without that.
-func (f *Finder) keepManifest(m store.Manifest) error {
-	err := f.Store.PutManifests(m)
-	if errors.Is(err, store.ErrNoSpace) {
-		f.Logger.Debug("a manifest was not cached", "digest", m.Digest, "error", err)
-		return nil
-	}
-	return err
-}
-
-// ServeManifest returns a manifest that another site requested. It is the Manifests of transfer.ServerConfig.
-func (f *Finder) ServeManifest(
-	ctx context.Context, req *transferv1.ManifestsRequest, digest string,
-) (store.Manifest, error) {
-	if f.isLayer(req.GetPurpose().GetRoot(), digest) {
-		// Earlier versions request the layers in an index as manifests. The registry would read the whole layer.
-		return store.Manifest{}, &transfer.OlderVersionError{Site: req.GetCaller().GetSite(), What: transfer.BuildCaches}
-	}
-	var elsewhere findManifest
-	if !req.GetAtHand() {
-		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
-			return f.manifestFor(ctx, req.GetCaller(), req.GetPurpose(), digest)
-		}
-	}
-	return f.manifestOr(ctx, req.GetPurpose().GetRepository(), digest, elsewhere)
-}
-
-// findManifest returns a manifest that this site lacks.
-type findManifest func(ctx context.Context, digest string) (store.Manifest, error)
-
-// manifestOr returns a manifest from this site, or else from elsewhere, if that is set. A registry that can't be read
-// now holds up no other site.
-func (f *Finder) manifestOr(
-	ctx context.Context, repo, digest string, elsewhere findManifest,
-) (store.Manifest, error) {
-	answering, answered := f.whileAnswering(ctx)
-	m, err := f.LocalManifest(answering, repo, digest)
-	answered()
-	if err == nil || elsewhere == nil {
-		return m, err
-	}
-	other, oerr := elsewhere(ctx, digest)
-	if errors.Is(oerr, transfer.ErrNotFound) && !errors.Is(err, transfer.ErrNotFound) {
-		return m, err // this registry may have it
-	}
-	return other, oerr
-}
-
-// manifestFor returns a manifest that is not here, for another site. A group above gets it from this group or
-// below. A group below, and a member if this site is the carrier, gets it from any source: a member learns of
-// a record at the same moment as this site, before the content is here.
-func (f *Finder) manifestFor(
-	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, digest string,
-) (store.Manifest, error) {
-	switch sameGroup := c.GetGroup() == f.Config.Group; {
-	case strings.HasPrefix(f.Config.Group, c.GetGroup()+"/"), sameGroup && f.Config.Headquarters() && f.Node.IsRoot():
-		return f.nearbyManifest(ctx, p, digest)
-	case !sameGroup, f.Node.Roster().IsCarrier && !f.Config.Headquarters():
-		return f.ManifestFromPeers(ctx, p, digest)
-	}
-	return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
-}
-
 // ManifestFromPeers requests a manifest from the sources that would be asked for a blob. It is checked and
 // cached, and simultaneous calls for it send one request.
-func (f *Finder) ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
-	done, err := f.asking.Take(ctx, digest)
+func (x *Sites) ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
+	done, err := x.asking.Take(ctx, digest)
 	if err != nil {
 		return store.Manifest{}, err
 	}
 	defer done()
-	if m, err := f.Store.Manifest(digest); err == nil || !errors.Is(err, store.ErrNotFound) {
+	if m, err := x.Local.Store.Manifest(digest); err == nil || !errors.Is(err, store.ErrNotFound) {
 		return m, err
 	}
-	sources, err := f.Sources(ctx, requestOf(p, digest))
-	below := f.ChildrenWith(p.GetRepository())
+	sources, err := x.Sources(ctx, requestOf(p, digest))
+	below := x.ChildrenWith(p.GetRepository())
 	if err != nil && len(below) == 0 {
-		return store.Manifest{}, cmp.Or(f.checkOrigin(refOf(p)), err)
+		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(p)), err)
 	}
-	return f.AskManifests(ctx, append(sources, below...), p, digest, false)
+	return x.AskManifests(ctx, append(sources, below...), p, digest, false)
 }
 
 // AskManifests requests a manifest from one source after the other. With atHand, a source does not request it
 // from others.
-func (f *Finder) AskManifests(
+func (x *Sites) AskManifests(
 	ctx context.Context, sources []transfer.Source, p *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
 	all := &transfer.SourcesError{Digest: digest}
 	for _, s := range sources {
-		m, err := f.AskManifest(ctx, s, p, digest, atHand)
+		m, err := x.AskManifest(ctx, s, p, digest, atHand)
 		if err == nil {
 			return m, nil
 		}
 		all.Sources, all.Errs = append(all.Sources, s), append(all.Errs, err)
 	}
-	if away := f.checkOrigin(refOf(p)); away != nil && !atHand {
+	if away := x.checkOrigin(refOf(p)); away != nil && !atHand {
 		all.Sources, all.Errs = append(all.Sources, transfer.Source{}), append(all.Errs, away)
 	}
 	return store.Manifest{}, fmt.Errorf("manifest: %w", all)
 }
 
 // AskManifest requests a manifest from one source.
-func (f *Finder) AskManifest(
+func (x *Sites) AskManifest(
 	ctx context.Context, s transfer.Source, p *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
-	client, err := f.DialTransfer(ctx, s.Addr)
+	client, err := x.DialTransfer(ctx, s.Addr)
 	if err != nil {
 		return store.Manifest{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, manifestTimeout)
 	defer cancel()
 	stream, err := client.Manifests(ctx, &transferv1.ManifestsRequest{
-		Caller: f.Caller(), Purpose: p, Digests: []string{digest}, AtHand: atHand,
+		Caller: x.Caller(), Purpose: p, Digests: []string{digest}, AtHand: atHand,
 	})
 	if err != nil {
 		return store.Manifest{}, s.Blame(transfer.FromStatus(err))
@@ -176,11 +89,11 @@ func (f *Finder) AskManifest(
 	if m.Digest != digest {
 		return m, fmt.Errorf("%w: it sent manifest %s instead", transfer.ErrProtocol, m.Digest)
 	}
-	return m, f.keepManifest(m)
+	return m, x.Local.keepManifest(m)
 }
 
 // Manifests lets the tree send manifests along with records, and cache those that a parent sent.
-type Manifests struct{ Finder *Finder }
+type Manifests struct{ Store *store.Store }
 
 // maxSentAlong bounds the bytes of the manifests that are sent along with one record.
 const maxSentAlong = 1 << 20
@@ -193,7 +106,7 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	var out []*transferv1.Manifest
 	size := 0
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		sm, err := m.Finder.Store.Manifest(digest)
+		sm, err := m.Store.Manifest(digest)
 		return registry.Manifest(sm), err
 	}
 	add := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
@@ -206,7 +119,7 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 		out = append(out, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
 		return nil
 	}
-	for _, root := range local.Roots(rec) {
+	for _, root := range desired.Roots(rec) {
 		_ = registry.Walk(context.Background(), get, root, add)
 	}
 	return out
@@ -218,7 +131,7 @@ func (m Manifests) Put(list []*transferv1.Manifest) error {
 	for _, x := range list {
 		ms = append(ms, store.Manifest{MediaType: x.GetMediaType(), Digest: x.GetDigest(), Content: x.GetContent()})
 	}
-	return m.Finder.Store.PutManifests(ms...)
+	return m.Store.PutManifests(ms...)
 }
 
 // A request for a manifest ends when its connection is silent, and at the latest when a link of 64 kbit/s would
@@ -227,13 +140,3 @@ const (
 	manifestSilence = 30 * time.Second
 	manifestTimeout = 10 * time.Minute
 )
-
-// nearbyManifest requests a manifest from the other members, and then from groups below.
-func (f *Finder) nearbyManifest(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
-	p = f.withKnownRevision(p)
-	m, err := f.AskManifests(ctx, f.otherMembers(), p, digest, true)
-	if err == nil {
-		return m, nil
-	}
-	return f.AskManifests(ctx, f.ChildrenWith(p.GetRepository()), p, digest, false)
-}

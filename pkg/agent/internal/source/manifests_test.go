@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/parttest"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -46,8 +46,8 @@ func TestManifestOr(t *testing.T) {
 	want := store.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 	has := func(ctx context.Context, _ string) (store.Manifest, error) { return want, ctx.Err() }
 	lacks := func(context.Context, string) (store.Manifest, error) { return store.Manifest{}, transfer.ErrNotFound }
-	silent := func(s *local.Site) {
-		s.Checks.Update(func(s *local.RegistryState) { s.Err = context.DeadlineExceeded })
+	silent := func(c *local.Checks) {
+		c.Update(func(s *local.RegistryState) { s.Err = context.DeadlineExceeded })
 	}
 	for _, tt := range []struct {
 		name      string
@@ -69,32 +69,27 @@ func TestManifestOr(t *testing.T) {
 			t.Parallel()
 			cfg := &config.Config{Site: "gd-a", Group: "hq/gd"}
 			cfg.Fabric.Parents = []string{"hq"}
-			site := local.New(cfg, "test", slog.New(slog.DiscardHandler), nil)
+			checks := local.NewChecks()
 			if tt.silent {
-				silent(site)
+				silent(checks)
 			}
 			if tt.registry == nil {
 				tt.registry = func(r *http.Request) (*http.Response, error) {
-					silent(site) // the check finds that during the request
+					silent(checks) // the check finds that during the request
 					return hangs(r)
 				}
 			}
-			var err error
-			site.Registry, err = registry.New(registry.Config{URL: "http://registry.test", Username: "gd", Transport: tt.registry,
+			client, err := registry.New(registry.Config{URL: "http://registry.test", Username: "gd", Transport: tt.registry,
 				Password: func() (string, error) { return "secret", nil }})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if site.Store.Store, err = store.Open(store.Config{Dir: t.TempDir()}); err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = site.Store.Close() })
-			site.Store.Name = site.Names.Rules.Name
-
+			srv := &Server{Sites: &Sites{Neighbors: &Neighbors{Config: cfg},
+				Local: &Local{Registry: &local.Registry{Client: client}, Checks: checks, Store: parttest.New(t, cfg).Store}}}
 			// The other site does not wait as long as a request to this registry may take.
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			got, err := New(site).manifestOr(ctx, "app/web", want.Digest, tt.elsewhere)
+			got, err := srv.manifestOr(ctx, "app/web", want.Digest, tt.elsewhere)
 			if !errors.Is(err, tt.err) || tt.err == nil && (err != nil || got.Digest != want.Digest) {
 				t.Errorf("it returned %q and the error %v, want %v", got.Digest, err, tt.err)
 			}

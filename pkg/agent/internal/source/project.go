@@ -13,7 +13,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/liveness"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -30,16 +30,16 @@ const projectTimeout = liveness.Timeout
 
 // NewProject returns how to set up the project of a repository that this site's Harbor lacks. It is the NewProject of
 // registry.Config.
-func (f *Finder) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	out := registry.ProjectSettings{Metadata: map[string]string{}}
-	if local.OwnRepository(repo) {
+	if desired.OwnRepository(repo) {
 		return out, nil
 	}
 	var above registry.ProjectSettings
-	rules := f.Config.Registry.Projects
-	if rules.AskAbove() && !f.renamed(repo) {
+	rules := n.Config.Registry.Projects
+	if rules.AskAbove() && !n.renamed(repo) {
 		var err error
-		if above, err = f.projectElsewhere(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		if above, err = n.projectElsewhere(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return out, err
 		}
 	}
@@ -60,22 +60,22 @@ func (f *Finder) NewProject(ctx context.Context, repo string) (registry.ProjectS
 
 // renamed reports whether a repository is in another project here. That may have images of several projects, also of
 // private ones.
-func (f *Finder) renamed(repo string) bool {
-	return naming.ProjectOf(f.Names.Rules.Name(repo)) != naming.ProjectOf(repo)
+func (n *Neighbors) renamed(repo string) bool {
+	return naming.ProjectOf(n.Names.Name(repo)) != naming.ProjectOf(repo)
 }
 
 // projectElsewhere asks other sites how headquarters has set up the project of a repository. transfer.ErrNotFound: that
 // is not known there, or they run an earlier version.
-func (f *Finder) projectElsewhere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+func (n *Neighbors) projectElsewhere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()
-	req := &transferv1.DescribeProjectRequest{Caller: f.Caller(), Repository: repo}
+	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
 	unknown := fmt.Errorf("%w: no site above can be asked about the project of %s", transfer.ErrUnavailable, repo)
-	if f.Config.Headquarters() {
+	if n.Config.Headquarters() {
 		unknown = transfer.ErrNotFound
 	}
-	for _, s := range f.projectSources() {
-		client, err := f.DialTransfer(ctx, s.Addr)
+	for _, s := range n.projectSources() {
+		client, err := n.DialTransfer(ctx, s.Addr)
 		var resp *transferv1.DescribeProjectResponse
 		if err == nil {
 			resp, err = client.DescribeProject(ctx, req)
@@ -96,12 +96,12 @@ func (f *Finder) projectElsewhere(ctx context.Context, repo string) (registry.Pr
 
 // projectSources returns who knows more about projects than this site: at headquarters the other members, elsewhere the
 // carrier, and for that one the group above.
-func (f *Finder) projectSources() []transfer.Source {
-	members := f.otherMembers()
-	if f.Config.Headquarters() {
+func (n *Neighbors) projectSources() []transfer.Source {
+	members := n.otherMembers()
+	if n.Config.Headquarters() {
 		return members
 	}
-	roster := f.Node.Roster()
+	roster := n.Node.Roster()
 	if !roster.IsCarrier {
 		for _, m := range members {
 			if m.Site == roster.Carrier {
@@ -118,32 +118,32 @@ func (f *Finder) projectSources() []transfer.Source {
 
 // DescribeProject tells another site how headquarters has set up the project of a repository. It is the Project of
 // transfer.ServerConfig.
-func (f *Finder) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
+func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
 	*transferv1.DescribeProjectResponse, error,
 ) {
 	repo, caller := req.GetRepository(), req.GetCaller()
 	if !registry.ValidRepository(repo) {
 		return nil, fmt.Errorf("%w: %q is not a repository", transfer.ErrInvalid, repo)
 	}
-	if err := f.authorizeProject(ctx, caller, repo); err != nil {
+	if err := srv.authorizeProject(ctx, caller, repo); err != nil {
 		return nil, err
 	}
-	hq, member := f.Config.Headquarters(), caller.GetGroup() == f.Config.Group
+	hq, member := srv.Config.Headquarters(), caller.GetGroup() == srv.Config.Group
 	var above error
-	if !hq && (!member || f.Node.Roster().IsCarrier) {
-		s, err := f.projectElsewhere(ctx, repo)
+	if !hq && (!member || srv.Node.Roster().IsCarrier) {
+		s, err := srv.projectElsewhere(ctx, repo)
 		if err == nil {
 			return describe(s), nil
 		}
 		above = err
 	}
-	if s, err := f.projectHere(ctx, repo); err == nil {
+	if s, err := srv.projectHere(ctx, repo); err == nil {
 		return describe(s), nil
 	} else if above == nil && !errors.Is(err, transfer.ErrNotFound) {
 		above = err
 	}
 	if hq && !member {
-		if s, err := f.projectElsewhere(ctx, repo); err == nil {
+		if s, err := srv.projectElsewhere(ctx, repo); err == nil {
 			return describe(s), nil
 		}
 	}
@@ -158,11 +158,11 @@ func describe(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {
 }
 
 // projectHere returns the settings of the project in this site's registry.
-func (f *Finder) projectHere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
-	if f.Registry == nil || f.renamed(repo) {
+func (srv *Server) projectHere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	if srv.Local.Registry == nil || srv.renamed(repo) {
 		return registry.ProjectSettings{}, transfer.ErrNotFound
 	}
-	s, err := f.Registry.ProjectSettings(ctx, repo)
+	s, err := srv.Local.Registry.ProjectSettings(ctx, repo)
 	switch {
 	case errors.Is(err, registry.ErrUnsupported), errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrDenied),
 		errors.Is(err, registry.ErrInvalid):
@@ -175,12 +175,12 @@ func (f *Finder) projectHere(ctx context.Context, repo string) (registry.Project
 
 // authorizeProject returns an error unless a site may know about a repository: it belongs to this group, or to one below
 // that subscribes to it.
-func (f *Finder) authorizeProject(ctx context.Context, c *transferv1.Caller, repo string) error {
-	if err := f.AuthorizePeer(ctx, c.GetGroup(), c.GetSite()); err != nil || c.GetGroup() == f.Config.Group {
+func (srv *Server) authorizeProject(ctx context.Context, c *transferv1.Caller, repo string) error {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil || c.GetGroup() == srv.Config.Group {
 		return err
 	}
-	group, ok := f.Node.Catalog().Group(c.GetGroup())
-	if !strings.HasPrefix(c.GetGroup(), f.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
+	group, ok := srv.Node.Catalog().Group(c.GetGroup())
+	if !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, repo, c.GetGroup())
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/wording"
 )
@@ -48,4 +50,12 @@ func Error(err error) string {
 		text = strings.ReplaceAll(text, wording.Of(pe), pe.Op+": "+wording.Of(pe.Err))
 	}
 	return text
+}
+
+// Timestamp returns a time for a message; nil for the zero time.
+func Timestamp(t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(t)
 }

@@ -1,0 +1,60 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// takeOver lets sites in shadow mode change what a replication rule of Harbor filled before, or takes that back. It can
+// be repeated, and a repetition replaces what the rule had before.
+func (s *Server) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {
+	var next []catalog.Takeover
+	if !req.GetUndo() {
+		if len(req.GetRepositories()) == 0 {
+			return catalog.Takeover{Rule: req.GetRule(), Sites: req.GetSites()}.Validate()
+		}
+		for _, r := range req.GetRepositories() {
+			t := catalog.Takeover{Rule: req.GetRule(), Sites: req.GetSites(), Repository: r}
+			if err := t.Validate(); err != nil {
+				return err
+			}
+			next = append(next, t)
+		}
+	}
+	has := func(list []catalog.Takeover, id string) bool {
+		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
+	}
+	held := catalog.Takeovers(s.Parts.Node.Catalog().Access())
+	change := func(t catalog.Takeover, undo bool) error {
+		return s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
+			Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}}})
+	}
+	for _, t := range next {
+		if !has(held, t.ID()) {
+			if err := change(t, false); err != nil {
+				return err
+			}
+		}
+	}
+	for _, t := range held {
+		if t.Rule == req.GetRule() && !has(next, t.ID()) {
+			if err := change(t, true); err != nil {
+				return err
+			}
+		}
+	}
+	if req.GetUndo() {
+		s.Parts.Events.Normal("GivenBack", "", fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
+		return nil
+	}
+	s.Parts.Events.Normal("TakenOver", "", fmt.Sprintf("%s at %s (rule %s), by %s", strings.Join(req.GetRepositories(), ", "),
+		strings.Join(req.GetSites(), ", "), req.GetRule(), actor))
+	return nil
+}

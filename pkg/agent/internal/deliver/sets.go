@@ -1,0 +1,125 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// moveSets lets one set of refs move at a time.
+//
+// Refs that one rollout released to this group, or withdraws from it, move together. Once the content of all of
+// them is here and each is prepared, their tags are put or removed at the same time. If one fails, the others are
+// put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other refs
+// move without them.
+type moveSets struct {
+	turn   wait.Lock
+	failed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
+}
+
+// maxMovesFailed bounds failed.
+const maxMovesFailed = 256
+
+// moveSet moves the tags of some records together. The caller works on the first record. plan returns the move
+// that a record needs now, or nil.
+func (dr *Deliverer) moveSet(
+	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
+) error {
+	if err := dr.sets.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer dr.sets.turn.Unlock()
+	var set []*move
+	for _, raw := range records {
+		m, err := plan(raw)
+		if err != nil {
+			return err
+		}
+		if m != nil {
+			set = append(set, m)
+		}
+	}
+	slices.SortFunc(set, func(x, y *move) int { return x.ref.Compare(y.ref) })
+	moved, unsupported, err := dr.applyAll(ctx, catalog.RefOf(records[0]), rollout, set)
+	if err != nil {
+		return err
+	}
+	delete(dr.sets.failed, rollout)
+	for _, m := range moved {
+		if err := dr.finish(m, rollout); err != nil {
+			return err
+		}
+	}
+	return unsupported
+}
+
+// applyAll moves a set of tags, and returns those that moved. When one fails, it puts the others back. The one that
+// failed last time goes first, so that a registry that refuses one tag for good does not show the others for a moment
+// at each attempt. unsupported is the registry's error if it can't remove the tag of ref itself.
+func (dr *Deliverer) applyAll(
+	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
+) (moved []*move, unsupported, err error) {
+	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.failed[rollout] })
+	line := newStartLine(len(set), first)
+	errs := make([]error, len(set))
+	var moving sync.WaitGroup
+	for i, m := range set {
+		moving.Go(func() {
+			errs[i] = line.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
+		})
+	}
+	moving.Wait()
+	failed := -1
+	for i, m := range set {
+		switch {
+		case errs[i] == nil:
+			moved = append(moved, m)
+		case m.d == nil && errors.Is(errs[i], registry.ErrUnsupported):
+			if m.ref == ref {
+				unsupported = errs[i]
+			}
+		case failed < 0 || errors.Is(errs[failed], errNotStarted):
+			failed = i
+		}
+	}
+	if failed < 0 {
+		return moved, unsupported, nil
+	}
+	if dr.sets.failed == nil || len(dr.sets.failed) > maxMovesFailed {
+		dr.sets.failed = map[string]catalog.Ref{}
+	}
+	m, err := set[failed], errs[failed]
+	dr.sets.failed[rollout] = m.ref
+	dr.putBackAll(ctx, moved)
+	if m.ref != ref {
+		dr.Queue.Add(work.KeyOf(m.ref))
+		err = fmt.Errorf("its tag moves together with %s: %w", m.ref, err)
+	}
+	return nil, nil, err
+}
+
+// putBackAll makes moved tags show again what they showed before. A tag for which that fails stays as it is
+// until the whole set is delivered.
+func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), member.ProposeTimeout) // also when the agent stops
+	defer cancel()
+	for _, m := range slices.Backward(set) {
+		if err := dr.putBack(ctx, m); err != nil {
+			dr.Logger.Warn("putting back a tag failed; another ref of its rollout could not move",
+				"ref", m.ref.String(), "digest", m.ours, "error", err)
+			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
+			continue
+		}
+		dr.Refs.Wait(m.ref, m.rec.GetRevision(), "put back: another ref that moves together with it failed")
+	}
+}

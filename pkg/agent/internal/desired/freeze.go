@@ -1,0 +1,49 @@
+package desired
+
+import (
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Frozen returns the freeze that keeps a record's tag unchanged at this site now, and until when; nil: none
+// does.
+func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
+	now := time.Now()
+	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
+}
+
+// PastFreezes returns the image to which a frozen tag that shows ours goes back, since a person had frozen groups follow a
+// rollback; "" if the tag is removed. Without back, it stays as it is. All freezes that keep the tag must agree.
+func (v *View) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
+	now := time.Now()
+	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
+		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
+		return by == nil
+	})
+	return pastFreezes(freezes, catalog.RefOf(rec), v.config.Group, ours)
+}
+
+// pastFreezes follows one rollback after the other: the image from before may have been rolled back, too.
+func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, ours string) (before string, back bool) {
+	for seen := []string{ours}; ; seen = append(seen, before) {
+		next := ""
+		for i, f := range freezes {
+			to, ok := catalog.ReturnsTo(f, ref, group, seen[len(seen)-1])
+			if !ok || i > 0 && to != next {
+				return before, back
+			}
+			next = to
+		}
+		switch {
+		case len(freezes) == 0, slices.Contains(seen, next): // all of these images were rolled back
+			return "", false
+		case next == "":
+			return "", true
+		}
+		before, back = next, true
+	}
+}

@@ -1,0 +1,133 @@
+package desired
+
+import (
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// A record with releases says for each group what its registries should show. Almost all code works with the
+// record as one group should show it, which is its projection. Content that a group will show later, or may
+// show again, is delivered ahead of the tag: it is put by digest and kept by holds, so that the tag moves by
+// the put of one manifest.
+
+// Project returns a record as this site's group should show it.
+func (v *View) Project(raw *catalogv1.Record) *catalogv1.Record {
+	return catalog.Project(raw, v.config.Group)
+}
+
+// Record returns the record of a ref as the catalog has it, and as this site's group should show it; nil:
+// there is none.
+func (v *View) Record(ref catalog.Ref) (raw, rec *catalogv1.Record) {
+	raw, ok := v.Catalog().Get(ref)
+	if !ok {
+		return nil, nil
+	}
+	return raw, v.Project(raw)
+}
+
+// IsIndex reports whether the target of a record is an index, with an image for each platform.
+func IsIndex(rec *catalogv1.Record) bool {
+	t := rec.GetTarget().GetMediaType()
+	return t == registry.MediaTypeOCIIndex || t == registry.MediaTypeDockerList
+}
+
+// Roots returns all content of a record, for whatever group: targets, referrers, and what a tombstone showed.
+func Roots(rec *catalogv1.Record) []*catalogv1.Descriptor {
+	out := append([]*catalogv1.Descriptor{rec.GetTarget()}, rec.GetReferrers()...)
+	for _, r := range rec.GetReleases() {
+		if r.GetTarget() != nil {
+			out = append(append(out, r.GetTarget()), r.GetReferrers()...)
+		}
+	}
+	return out
+}
+
+// ReleaseFor returns the release of a record that applies to a group; nil: none does.
+func ReleaseFor(raw *catalogv1.Record, group string) *catalogv1.Release {
+	for _, r := range slices.Backward(raw.GetReleases()) {
+		if slices.Contains(r.GetGroups(), group) {
+			return r
+		}
+	}
+	return nil
+}
+
+// HeldReason returns why a group does not show the newest release of a record yet; empty: it does.
+func HeldReason(raw, rec *catalogv1.Record) string {
+	if len(raw.GetReleases()) == 0 {
+		return ""
+	}
+	switch newest := raw.GetReleases()[len(raw.GetReleases())-1]; {
+	case newest.GetTarget().GetDigest() == catalog.TagDigest(rec):
+		return ""
+	case newest.GetRollout() == "":
+		return "waits for a promotion; its content is here"
+	default:
+		return "waits for a wave of rollout " + newest.GetRollout() + "; its content is here"
+	}
+}
+
+// RolloutOf returns the rollout that moves a group's tag from the digest that it shows; empty: none does.
+// Forward that is the rollout whose release applies to the group. On the way back it is the newest one that
+// moved the tag to that digest and no longer includes the group.
+func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back bool) {
+	if r := ReleaseFor(raw, group); r.GetTarget() != nil && r.GetRollout() != "" && r.GetTarget().GetDigest() != ours {
+		return r.GetRollout(), false
+	}
+	for _, r := range slices.Backward(above(raw, group)) {
+		if r.GetRollout() != "" && ours != "" && r.GetTarget().GetDigest() == ours && !slices.Contains(r.GetGroups(), group) {
+			return r.GetRollout(), true
+		}
+	}
+	return "", false
+}
+
+// TakenOver reports whether a group has the release of a later rollout of a ref, instead of that of the given one.
+func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
+	applies := ReleaseFor(rec, group)
+	if applies.GetTarget() == nil || applies.GetRollout() == "" {
+		return false
+	}
+	for _, r := range rec.GetReleases() {
+		if r == applies || r.GetRollout() == rollout {
+			return r != applies
+		}
+	}
+	return false
+}
+
+// above returns the releases above the one that applies to a group. What lies below it was replaced, by a push for
+// example, and not withdrawn.
+func above(raw *catalogv1.Record, group string) []*catalogv1.Release {
+	for i, r := range slices.Backward(raw.GetReleases()) {
+		if slices.Contains(r.GetGroups(), group) {
+			return raw.GetReleases()[i+1:]
+		}
+	}
+	return raw.GetReleases()
+}
+
+// IsWithdrawn reports whether a record has a release of a rollout that does not include a group.
+func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
+	return slices.ContainsFunc(above(rec, group), func(r *catalogv1.Release) bool {
+		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
+	})
+}
+
+// UndoTime is how long a deletion can be undone without any transfer. Each site holds the deleted content for
+// that time.
+const UndoTime = tree.TombstoneAge
+
+// UndoUntil returns until when the deletion of a tombstone can be undone without any transfer.
+func UndoUntil(rec *catalogv1.Record) time.Time { return rec.GetPublishedAt().AsTime().Add(UndoTime) }
+
+// HasContent reports whether a digest is a target of a record, for any group.
+func HasContent(rec *catalogv1.Record, digest string) bool {
+	return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+}

@@ -1,0 +1,92 @@
+// Package desired answers what a site's registry should show, according to the catalog and the site's
+// configuration. It reads snapshots of the catalog and does no I/O. It owns only caches, and the count of
+// writes that a takeover allows.
+package desired
+
+import (
+	"fmt"
+	"sync"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// View is the catalog as one site sees it. It is safe for concurrent use.
+type View struct {
+	// Catalog returns the current catalog of the site's group.
+	Catalog func() *catalog.Snapshot
+	// Platforms are those of an index that this site subscribes to.
+	Platforms registry.PlatformSelector
+
+	config *config.Config
+	shadow shadow
+
+	mu     sync.Mutex
+	keptOf *catalog.Snapshot
+	kept   *catalog.Newest // the tags that the group keeps in keptOf
+}
+
+// New returns the view of the site with a configuration.
+func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
+	platforms, err := registry.ParsePlatforms(cfg.Subscribe.Platforms)
+	if err != nil {
+		return nil, fmt.Errorf("subscribe.platforms: %w", err)
+	}
+	return &View{Catalog: snapshot, Platforms: platforms, config: cfg}, nil
+}
+
+// Keeps reports whether this group's registries should show a ref. With subscribe.keep they show only the
+// newest tags.
+func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
+
+// KeepsIn is Keeps for a given snapshot.
+func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	if snap.Keep() == 0 {
+		return true
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptOf != snap {
+		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group)
+	}
+	return v.kept.Has(ref)
+}
+
+// KeptAt is Keeps for any group, as far as this site knows.
+func (v *View) KeptAt(group string, ref catalog.Ref) bool {
+	snap := v.Catalog()
+	if group == v.config.Group {
+		return v.KeepsIn(snap, ref)
+	}
+	g, ok := snap.Group(group)
+	return !ok || snap.Newest(g.GetKeep()).For(group).Has(ref)
+}
+
+// Publishes reports whether a push to a ref is published automatically, by the current settings.
+func (v *View) Publishes(ref catalog.Ref) bool {
+	return Publishable(v.Catalog().Settings().GetPublish(), ref)
+}
+
+// IsComplete reports whether the group has received a catalog, and all of it.
+func IsComplete(snap *catalog.Snapshot) bool {
+	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
+}
+
+// OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
+func OwnRepository(repo string) bool {
+	return repo == registry.MarkerRepository || repo == registry.ScratchRepository
+}
+
+// Publishable reports whether a push to a ref is published automatically.
+func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
+	if registry.IsHoldTag(ref.Tag) || OwnRepository(ref.Repository) {
+		return false
+	}
+	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {
+		return false
+	}
+	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
+}

@@ -1,0 +1,70 @@
+// Package local is this site's registry as the agent uses it: what its tags show, the holds in it, whether it
+// answers, and the disks that it is on.
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Registry is the registry of this site. A witness has none. It is safe for concurrent use.
+type Registry struct {
+	*registry.Client
+	Headquarters bool
+	Store        naming.Store
+	// Stored returns what this site did last with a ref.
+	Stored func(catalog.Ref) (refs.Stored, error)
+	Logger *slog.Logger
+
+	// TagTime is how long the registry takes for one tag.
+	TagTime Average
+
+	subjects longSubjects
+}
+
+// Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.
+//
+// If a rule of the registry forbids to pull it, sites below headquarters assume that it is what they
+// delivered last, so that a new version replaces it. At headquarters it may be a push that was never read,
+// which must not be replaced.
+func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
+	d, err := r.Resolve(ctx, ref.Repository, ref.Tag)
+	switch {
+	case errors.Is(err, registry.ErrNotFound):
+		return "", nil
+	case errors.Is(err, registry.ErrPullRule) && !r.Headquarters:
+		st, err := r.Stored(ref)
+		return st.Base, err
+	case err != nil:
+		return "", err
+	}
+	return d.GetDigest(), nil
+}
+
+// IsListed reports whether the registry lists a tag, even if its manifest is missing.
+func (r *Registry) IsListed(ctx context.Context, ref catalog.Ref) (bool, error) {
+	for tag, err := range r.Tags(ctx, ref.Repository) {
+		if errors.Is(err, registry.ErrNotFound) {
+			return false, nil
+		}
+		if err != nil {
+			return false, fmt.Errorf("checking whether %s was deleted: %w", ref, err)
+		}
+		if tag == ref.Tag {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// IsClosed reports whether an error means that a repository can have no content in the registry: it is in a
+// proxy-cache project of Harbor, or another repository has its name there. A tag under that name is not a push,
+// and there is nothing to delete.
+func IsClosed(err error) bool { return errors.Is(err, registry.ErrProxyCache) || naming.NameTaken(err) }

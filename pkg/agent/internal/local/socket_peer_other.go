@@ -1,8 +1,0 @@
-//go:build !linux
-
-package local
-
-import "net"
-
-// peerOf returns -1: on this system it is not known who uses a socket.
-func peerOf(*net.UnixConn) int { return -1 }

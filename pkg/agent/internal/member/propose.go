@@ -1,0 +1,44 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// ChangeTries is how often a person's change is proposed if the record changes meanwhile.
+const ChangeTries = 5
+
+// ProposeTimeout bounds one proposal. While the group has no root, the queue tries again.
+const ProposeTimeout = 15 * time.Second
+
+// Change proposes a change of the catalog that has no record as its result. It succeeds if nothing would
+// change.
+func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
+	_, err := m.ChangeOrReason(ctx, actor, c)
+	return err
+}
+
+// ChangeOrReason is Change, also for several changes, that returns why nothing would change; empty: something did.
+func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, ProposeTimeout)
+	defer cancel()
+	results, err := m.Propose(ctx, actor, changes...)
+	if err != nil {
+		return "", err
+	}
+	for _, r := range results {
+		if errors.Is(r.Err, catalog.ErrUnchanged) {
+			return strings.TrimPrefix(r.Err.Error(), catalog.ErrUnchanged.Error()+": "), nil
+		}
+		if r.Err != nil {
+			return "", r.Err
+		}
+	}
+	return "", nil
+}

@@ -1,0 +1,111 @@
+package refs
+
+import (
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// When things happened to a ref. With these times the order of pushes is known more often. Without them, the
+// agent works all the same.
+
+// seenRecord is when this site first saw a revision.
+type seenRecord struct {
+	revision uint64
+	at       time.Time
+}
+
+// See notes that this site has a record now.
+func (t *Table) See(rec *catalogv1.Record) {
+	t.note(t.seen, catalog.RefOf(rec), func(e *entry) {
+		if e.seen == nil || e.seen.revision < rec.GetRevision() {
+			e.seen = &seenRecord{rec.GetRevision(), time.Now()}
+		}
+	})
+}
+
+// SeenAt returns when this site first saw a record, or zero if that is not known.
+func (t *Table) SeenAt(rec *catalogv1.Record) time.Time {
+	if s := t.get(catalog.RefOf(rec)).seen; s != nil && s.revision == rec.GetRevision() {
+		return s.at
+	}
+	return time.Time{}
+}
+
+// Push is a push to a ref, as the registry's notification reports it.
+type Push struct {
+	At     time.Time
+	Digest string // empty: not known
+	Actor  string // who pushed it, as the registry names them; empty: not known
+}
+
+// TimeOf returns when the digest was pushed that the tag shows now, or zero if that is not known. If the push
+// was of another digest, there was a later one without a notification.
+func (p Push) TimeOf(shows string) time.Time {
+	if p.Digest != "" && shows != "" && p.Digest != shows {
+		return time.Time{}
+	}
+	return p.At
+}
+
+// ActorOf returns who pushed the digest that the tag shows now, or "" if that is not known.
+func (p Push) ActorOf(shows string) string {
+	if shows == "" || p.Digest != shows {
+		return ""
+	}
+	return p.Actor
+}
+
+// NotePush notes a push, unless a later one is known.
+func (t *Table) NotePush(ref catalog.Ref, p Push) {
+	t.note(t.pushed, ref, func(e *entry) {
+		if e.pushed == nil || p.At.After(e.pushed.At) {
+			e.pushed = &p
+		}
+	})
+}
+
+// LastPush returns the last push of a ref. It is the zero value if none is known.
+func (t *Table) LastPush(ref catalog.Ref) Push {
+	if p := t.get(ref).pushed; p != nil {
+		return *p
+	}
+	return Push{}
+}
+
+// ForgetPush forgets the push of a digest.
+func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
+	t.edit(ref, func(e *entry) {
+		if e.pushed != nil && e.pushed.Digest == digest {
+			e.pushed = nil
+		}
+	})
+}
+
+// dispute is since when a tag shows something that this site cannot explain yet. A notification, a record or
+// the end of a deletion may explain it in a moment.
+type dispute struct {
+	shows string
+	since time.Time
+}
+
+// SetDisputed notes whether what a tag shows is unexplained. The time counts from the first call for a digest.
+func (t *Table) SetDisputed(ref catalog.Ref, shows string, disputed bool) {
+	t.edit(ref, func(e *entry) {
+		if !disputed {
+			e.dispute = nil
+		} else if e.dispute == nil || e.dispute.shows != shows {
+			e.dispute = &dispute{shows, time.Now()}
+		}
+	})
+}
+
+// DisputedFor returns how long what a tag shows has been unexplained.
+func (t *Table) DisputedFor(ref catalog.Ref, shows string) time.Duration {
+	if d := t.get(ref).dispute; d != nil && d.shows == shows {
+		return time.Since(d.since)
+	}
+	return 0
+}

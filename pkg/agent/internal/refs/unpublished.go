@@ -1,0 +1,137 @@
+package refs
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// publishSoon is how long the first attempt may take before the push is reported. Most pushes are published
+// within a second.
+const publishSoon = 2 * time.Second
+
+// Change is a change in a registry of headquarters that the catalog lacks. While there is one, the site is
+// neither synced nor delivered. A ref can have one and be pending at the same time.
+type Change struct {
+	Revision  uint64    // of the current record; 0: there is none
+	Digest    string    // empty: the tag was deleted
+	At        time.Time // zero: not known
+	Referrers bool      // the tag shows what the record says, and has referrers that the record lacks
+	Unread    bool      // the registry does not say what the tag shows
+	Missing   bool      // the registry has reported the push, and does not show it
+}
+
+// reason returns why a change is not published, before an attempt has failed.
+func (c Change) reason() string {
+	switch {
+	case c.Unread:
+		return "it is being read"
+	case c.Missing:
+		return "the registry has reported it, and does not show it yet"
+	case c.Digest == "":
+		return "a deletion waits some seconds, in case the registry is losing more than this tag"
+	}
+	return "it is being published"
+}
+
+// unpublished is the report of a Change.
+type unpublished struct {
+	*treev1.PendingRef
+	begun time.Time // of the first attempt
+}
+
+// with returns a changed copy, or nil for nil.
+func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
+	if u == nil {
+		return nil
+	}
+	p := proto.CloneOf(u.PendingRef)
+	change(p)
+	return &unpublished{p, u.begun}
+}
+
+// BeginPublish moves a ref to Unpublished. If the change is the same as before, its earlier attempts count.
+func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
+	now := time.Now()
+	if c.At.IsZero() {
+		c.At = now
+	}
+	t.edit(ref, func(e *entry) {
+		switch u := e.push; {
+		case u != nil && u.GetDigest() == c.Digest && u.GetReferrers() == c.Referrers && u.GetUnread() == c.Unread:
+			e.push = u.with(func(p *treev1.PendingRef) { p.Revision, p.NextAttempt = c.Revision, nil })
+		case u != nil || t.pushes < maxNotes:
+			e.push = &unpublished{begun: now, PendingRef: &treev1.PendingRef{
+				Repository: ref.Repository, Tag: ref.Tag, State: Unpublished, Revision: c.Revision,
+				Digest: c.Digest, Referrers: c.Referrers, Unread: c.Unread,
+				Since: timestamppb.New(c.At), Reason: c.reason(),
+			}}
+		}
+	})
+}
+
+// EndPublish notes that a tag, which should show a digest, has no unpublished change. New referrers of that
+// digest stay unpublished.
+func (t *Table) EndPublish(ref catalog.Ref, shows string) {
+	t.edit(ref, func(e *entry) {
+		if e.push != nil && (!e.push.GetReferrers() || e.push.GetDigest() != shows) {
+			e.push = nil
+		}
+	})
+}
+
+// EndPublishReferrers notes that a ref has no unpublished referrers.
+func (t *Table) EndPublishReferrers(ref catalog.Ref) {
+	t.edit(ref, func(e *entry) {
+		if e.push != nil && e.push.GetReferrers() {
+			e.push = nil
+		}
+	})
+}
+
+// Unpublished returns the unpublished change of a ref, or nil. The result never changes.
+func (t *Table) Unpublished(ref catalog.Ref) *treev1.PendingRef {
+	if u := t.get(ref).push; u != nil {
+		return u.PendingRef
+	}
+	return nil
+}
+
+// ToDo returns what this site has to do first for a ref: to publish a push, or else to deliver it. It returns
+// nil if nothing is known.
+func (t *Table) ToDo(ref catalog.Ref) *treev1.PendingRef {
+	if p := t.Unpublished(ref); p != nil && !p.GetReferrers() && !p.GetUnread() {
+		return p
+	}
+	return t.Pending(ref)
+}
+
+// AllUnpublished returns the unpublished changes by ref, except those whose first attempt may succeed soon.
+func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := map[string]*treev1.PendingRef{}
+	for ref, e := range t.few {
+		if u := e.push; u != nil && (u.GetAttempts() > 0 || time.Since(u.begun) >= publishSoon) {
+			all[ref.String()] = u.PendingRef
+		}
+	}
+	return all
+}
+
+// Report returns what the site reports: AllPending with AllUnpublished. An unpublished change replaces the
+// report of its ref, unless only referrers are new.
+func (t *Table) Report() (map[string]*treev1.PendingRef, uint64) {
+	all, revision := t.AllPending()
+	for id, p := range t.AllUnpublished() {
+		if all[id] == nil || !p.GetReferrers() {
+			all[id] = p
+		}
+	}
+	return all, revision
+}

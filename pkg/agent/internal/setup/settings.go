@@ -1,0 +1,61 @@
+package setup
+
+import (
+	"maps"
+	"reflect"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// NeedsRestart reports whether a configuration differs from the active one in more than Reload can change.
+func NeedsRestart(active, cfg *config.Config) bool {
+	now, next := *active, *cfg
+	now.Limits.Download, now.Limits.Upload = next.Limits.Download, next.Limits.Upload
+	now.Faults = next.Faults
+	return !reflect.DeepEqual(now, next)
+}
+
+// DifferentSetting returns the key in which this site's file differs from the group's active settings; empty:
+// none does.
+func DifferentSetting(cfg *config.Config, v *desired.View) string {
+	in, own := v.Catalog().Settings(), settings(cfg)
+	switch {
+	case in == nil:
+		return ""
+	case !maps.Equal(in.GetLabels(), own.GetLabels()):
+		return "labels"
+	case !proto.Equal(in.GetSubscribe(), own.GetSubscribe()):
+		return "subscribe"
+	case !proto.Equal(in.GetPublish(), own.GetPublish()):
+		return "publish"
+	case !proto.Equal(in.GetDrift(), own.GetDrift()):
+		return "drift"
+	case v.SharesDifferently():
+		return "registry.names or subscribe.platforms, though they share a storage"
+	}
+	return ""
+}
+
+// settings returns the group's settings as a configuration has them.
+func settings(c *config.Config) *catalogv1.GroupSettings {
+	s := &catalogv1.GroupSettings{
+		Labels: c.Labels,
+		Subscribe: &catalogv1.Subscription{
+			Repositories: c.Subscribe.Repositories, Exclude: c.Subscribe.Exclude, Keep: uint32(c.Subscribe.Keep),
+		},
+		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
+		Siblings: c.Fabric.Siblings,
+	}
+	if c.Headquarters() {
+		s.Publish = &catalogv1.PublishSettings{
+			Repositories: c.Publish.Repositories, Exclude: c.Publish.Exclude, Existing: c.Publish.Existing,
+			Deletes: c.Publish.Deletes, Copies: uint32(c.Publish.Copies),
+		}
+	}
+	return s
+}

@@ -1,0 +1,168 @@
+package sweep
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// What the requests of a sweep show, from cheap to dear:
+//
+//   - Harbor's list of repositories, a hundred in a request: which of them changed since the last sweep, by a
+//     push, a signature, a retention rule, or a tag that someone created, moved or deleted. Not what changed.
+//     Pulls count as changes. Before version 2.15.2 it does not show pushes, and is not used.
+//   - Harbor's list of artifacts, a hundred in a request: what each tag shows. Not tags of signatures, and not
+//     whether the storage has lost a manifest. The regular check of all content finds that.
+//   - The list of tags, in every registry: which tags there are. Not what they show.
+//   - A HEAD for one tag: what it shows, and that its manifest can be read.
+//
+// An urgent sweep trusts no list and asks for each tag, since the registry may have been restored or replaced.
+
+// rereadEvery is the time in which each repository is read once although Harbor shows no change, in case it
+// failed to note one.
+const rereadEvery = 24 * time.Hour
+
+// changes knows which repositories of a Harbor have changed since all of their tags were asked for.
+type changes struct {
+	// RereadEvery is rereadEvery in sweeps.
+	RereadEvery uint32
+	// settings of the catalog, and what this site has taken over, when the tags were asked for.
+	settings string
+	// same means that these are as they were in the last sweep.
+	same bool
+	// states are those in Harbor's list at the beginning of the last whole sweep. It is empty if the list does
+	// not show changes.
+	states map[string]string
+	// read has each repository whose tags were all asked for.
+	read map[string]readRepository
+}
+
+type readRepository struct {
+	state string // in Harbor's list before the tags were asked for
+	// turns is in how many further sweeps some of its refs are asked for their referrers.
+	turns int
+}
+
+func newChanges(interval time.Duration) changes {
+	sweeps := max(1, min(rereadEvery/max(interval, time.Second), 1000))
+	return changes{RereadEvery: uint32(sweeps), read: map[string]readRepository{}} //nolint:gosec // bounded above
+}
+
+// unchanged reports whether Harbor shows that a repository is as it was when its tags were last asked for, so
+// that they need not be asked for in a sweep.
+func (c *changes) unchanged(repo string, sweep uint32) bool {
+	state := c.states[repo]
+	return state != "" && c.read[repo].state == state && hashOf(repo)%c.RereadEvery != sweep%c.RereadEvery
+}
+
+// lately reports whether referrers in a repository may have changed since all of its refs were asked for them.
+func (c *changes) lately(repo string) bool {
+	r := c.read[repo]
+	return r.state == "" || r.state != c.states[repo] || r.turns > 0
+}
+
+// asked notes that a sweep has asked for all tags of a repository, or put them into the queue for that. whole:
+// also for all referrers.
+func (c *changes) asked(repo string, whole bool) {
+	state, was := c.states[repo], c.read[repo]
+	switch {
+	case state == "":
+		delete(c.read, repo)
+		return
+	case whole:
+		was.turns = 0
+	case was.state != state:
+		was.turns = ReferrersEvery
+	}
+	was.turns, was.state = max(0, was.turns-1), state
+	c.read[repo] = was
+}
+
+// readStates asks Harbor which repositories have changed. Without an answer, all are read.
+func (s *Sweeper) readStates(ctx context.Context) {
+	c := &s.Changes
+	s.compareSettings()
+	c.states = map[string]string{}
+	found, err := s.Registry.RepositoryStates(ctx)
+	if err != nil {
+		if !errors.Is(err, registry.ErrUnsupported) {
+			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
+		}
+		clear(c.read)
+		return
+	}
+	s.pace.Asked += 2 + len(found)/100
+	s.share.begin(true) // few tags must be asked for
+	for name, state := range found {
+		if repo, known := s.Names.CatalogName(name); known {
+			c.states[repo] = state
+		}
+	}
+	for repo := range c.read {
+		if c.states[repo] == "" {
+			delete(c.read, repo)
+		}
+	}
+}
+
+// compareSettings finds out whether tags that have not changed must be judged again, since other settings may want
+// something else of them.
+func (s *Sweeper) compareSettings() {
+	c := &s.Changes
+	set, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
+	settings := string(set) + s.Desired.Takeovers()
+	if c.same = err == nil && c.settings == settings; !c.same {
+		clear(c.read)
+	}
+	c.settings = settings
+}
+
+// judged reports whether it is known what fanout would do about a tag in shadow mode, given what the registry lists for it
+// now. A change of the record brings the ref into the queue by itself.
+func (s *Sweeper) judged(ref catalog.Ref, shown string) bool {
+	p := s.Refs.Pending(ref)
+	return !s.urgent && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == shown && !s.Judge.Waits(ref)
+}
+
+// repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the
+// queue, and those whose referrers are to be asked for.
+func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
+	for raw := range s.Desired.Catalog().Repository(repo) {
+		ref := catalog.RefOf(raw)
+		s.keepReferrers(ref)
+		why, requests := work.Swept, 1
+		if !raw.GetDeleted() && s.hasTurn(ref) {
+			if s.probeReferrersAPI(ctx, raw); s.referrersAPI {
+				why, requests = work.SweptWhole, 3
+			}
+		}
+		if why == work.Swept && !s.Judge.Waits(ref) {
+			continue
+		}
+		if s.pace.Wait(ctx, requests) != nil {
+			return
+		}
+		s.Queue.AddFor(work.KeyOf(ref), why)
+	}
+	s.Changes.asked(repo, false)
+}
+
+// keepReferrers keeps what suggested the state of a ref's referrers for the next sweep.
+func (s *Sweeper) keepReferrers(ref catalog.Ref) {
+	if seen, ok := s.referrers[ref]; ok {
+		s.newReferrers[ref] = seen
+	}
+}
+
+// cost returns what the last sweep cost.
+func (s *Sweeper) cost(took time.Duration) local.SweepCost {
+	return local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.tags, Sweeps: int(s.share.parts)}
+}

@@ -1,0 +1,75 @@
+package sweep
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	HasCatalog() bool
+	WaitForCatalog(context.Context) bool
+	Watch() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+	Sync(context.Context) error
+}
+
+// Judge knows what a worker would do for a ref. *keeper.Keeper implements it.
+type Judge interface {
+	Agrees(ref catalog.Ref, shown string) (bool, error)
+	Waits(catalog.Ref) bool
+	Index(context.Context, catalog.Ref)
+}
+
+// Publisher is what a sweep asks of *publish.Publisher.
+type Publisher interface {
+	RepairLostManifest(ref catalog.Ref, digest string) error
+	DropOrphaned(context.Context) error
+}
+
+// Queue takes the refs that a sweep finds.
+type Queue interface {
+	Add(work.Key)
+	AddFor(work.Key, work.Cause)
+	AddUnlessWaiting(work.Key)
+	HasSwept() bool
+}
+
+// Deps is what a Sweeper needs.
+type Deps struct {
+	Config    *config.Config
+	Env       *env.Env
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Content   *source.Local
+	Store     naming.Store
+	Names     *naming.Names
+	Desired   *desired.View
+	Refs      *refs.Table
+	History   *history.History
+	Node      Node
+	Judge     Judge
+	Publisher Publisher
+	Queue     Queue
+
+	Report    work.Nudge // set when the site has something new to report
+	Explainer *causes.Explainer
+	Counts    *metrics.Counts
+	Events    *events.Log
+	Logger    *slog.Logger
+}

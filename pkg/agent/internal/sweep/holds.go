@@ -1,0 +1,150 @@
+package sweep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// ReleaseHolds removes the holds that are no longer needed, and puts those of lost conflicts that are
+// missing. What fails is tried again at the next sweep.
+func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
+	held, err := s.Registry.Holds()
+	if err != nil {
+		return err
+	}
+	snap := s.Desired.Catalog()
+	if !desired.IsComplete(snap) {
+		return nil // it is not known what is needed
+	}
+	var errs []error
+	var immutable []string
+	for c := range snap.AllConflicts() {
+		if _, ok := held[c.GetRepository()+"@"+c.GetTarget().GetDigest()]; !ok && c.GetSite() == s.Config.Site && !s.Desired.Shadows(c.GetRepository()) {
+			errs = append(errs, s.Registry.Hold(ctx, c.GetRepository(), c.GetTarget().GetDigest()))
+		}
+	}
+	unneeded := func(key string) bool {
+		repo, digest, ok := strings.Cut(key, "@")
+		if !ok {
+			return false
+		}
+		needed, err := s.needsHold(snap, repo, digest)
+		errs = append(errs, err)
+		return !needed && err == nil
+	}
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(held)), func(key string) bool { return !unneeded(key) })
+	if len(keys) > 0 && !s.sync(ctx) {
+		return errors.Join(errs...)
+	}
+	snap = s.Desired.Catalog()
+	for _, key := range keys {
+		if !unneeded(key) {
+			continue
+		}
+		repo, digest, _ := strings.Cut(key, "@")
+		// Also in shadow mode: what Harbor has again, it would copy to other registries.
+		err = s.Registry.DeleteTag(registry.ForCleanup(ctx), s.Names.Tenant(repo), local.HoldTag(digest))
+		switch {
+		case err == nil, errors.Is(err, registry.ErrNotFound):
+			s.forgetAhead(snap, repo, digest)
+			err = s.Registry.ForgetHold(repo, digest)
+		case errors.Is(err, registry.ErrUnsupported):
+			continue // the tag stays for good in such a registry, and does no harm
+		case errors.Is(err, registry.ErrImmutable):
+			immutable = append(immutable, key)
+			continue // until the rule is changed
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("release a hold: %w", err))
+		}
+	}
+	return errors.Join(append(errs, s.reportImmutable(held, immutable))...)
+}
+
+// sync waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog
+// of a member that is not the root. It returns false if the root does not answer.
+func (s *Sweeper) sync(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	return s.Node.Sync(ctx) == nil
+}
+
+const syncTimeout = 10 * time.Second
+
+// reportImmutable reports holds that a rule for immutable tags keeps from being released, once for each
+// project.
+func (s *Sweeper) reportImmutable(held map[string]bool, kept []string) error {
+	reported := map[string]bool{}
+	for key, immutable := range held {
+		if immutable {
+			reported[s.Explainer.ProjectHere(key)] = true
+		}
+	}
+	for _, key := range kept {
+		if held[key] {
+			continue
+		}
+		if project := s.Explainer.ProjectHere(key); !reported[project] {
+			reported[project] = true
+			s.Events.Warning("HoldsKept", "", fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
+				"so that the content of deleted images stays: let the rule exclude these tags",
+				s.Explainer.Address, registry.HoldPrefix, project))
+			s.Logger.Warn("a rule for immutable tags keeps fanout-hold.* tags that are no longer needed", "repository", project)
+		}
+		repo, digest, _ := strings.Cut(key, "@")
+		if err := s.Registry.NoteImmutableHold(repo, digest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// forgetAhead forgets that content is here ahead of its tag. After a shadow mode it may be needed again.
+func (s *Sweeper) forgetAhead(snap *catalog.Snapshot, repo, digest string) {
+	for rec := range snap.Repository(repo) {
+		if desired.HasContent(rec, digest) {
+			s.Refs.SetAhead(catalog.RefOf(rec), 0)
+		}
+	}
+}
+
+// needsHold reports whether content must be held here: its deletion can still be undone, a group shows it or
+// may show it later, a freeze delays its tag or may have it go back, or it lost a conflict that is not resolved.
+// In shadow mode, no tag of a site below headquarters moves, and others can fetch the content elsewhere.
+func (s *Sweeper) needsHold(snap *catalog.Snapshot, repo, digest string) (bool, error) {
+	moves := s.Config.Headquarters() || !s.Desired.Shadows(repo)
+	for rec := range snap.Repository(repo) {
+		ref := catalog.RefOf(rec)
+		if rec.GetTarget().GetDigest() == digest && catalog.Tombstone(rec) && time.Now().Before(desired.UndoUntil(rec)) {
+			return true, nil
+		}
+		if moves && desired.HasContent(rec, digest) && s.Desired.KeepsIn(snap, ref) {
+			st, err := s.Refs.Stored(ref)
+			if err != nil {
+				return false, err
+			}
+			if len(rec.GetReleases()) > 0 || st.Base != digest {
+				return true, nil
+			}
+		}
+		if f, _ := s.Desired.Frozen(rec); moves && f != nil && slices.Contains(rec.GetHistory(), digest) && s.Desired.KeepsIn(snap, ref) {
+			return true, nil
+		}
+		for c := range snap.Conflicts(ref) {
+			if c.GetTarget().GetDigest() == digest && c.GetSite() == s.Config.Site {
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,302 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// repository sweeps all tags of a repository, and all of its records.
+func (s *Sweeper) repository(ctx context.Context, repo string) {
+	urgent := s.urgent
+	defer func() { s.urgent = urgent }()
+	s.urgent = urgent || s.owed[repo]
+	if !s.urgent && s.Changes.unchanged(repo, s.number) {
+		s.repositoryUnchanged(ctx, repo)
+		return
+	}
+	tags, err := s.listTags(ctx, repo)
+	if local.IsClosed(err) {
+		for rec := range s.Desired.Catalog().Repository(repo) { // so that they are reported
+			s.Queue.AddUnlessWaiting(work.KeyOf(catalog.RefOf(rec)))
+		}
+		s.Changes.asked(repo, s.urgent)
+		return
+	}
+	var indexes map[string]string
+	if err == nil {
+		indexes, err = s.sweepTags(ctx, repo, tags)
+	}
+	for rec := range s.Desired.Catalog().Repository(repo) {
+		if rerr := s.sweepRecord(ctx, rec, tags, indexes); rerr != nil {
+			err = cmp.Or(err, rerr)
+			break
+		}
+	}
+	if err == nil {
+		delete(s.owed, repo)
+		s.Changes.asked(repo, s.urgent)
+		return
+	}
+	if s.urgent {
+		s.owed[repo] = true
+	}
+	s.failed(ctx, repo, err)
+}
+
+// errNotAsked stands for the answer of a registry that did not answer before in this sweep.
+var errNotAsked = errors.New("the registry did not answer before")
+
+// listTags lists all tags of a repository, with the digests that they show. An empty one is not known.
+func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string, error) {
+	if s.unavailable != nil {
+		return nil, errNotAsked
+	}
+	if err := s.unread[repo]; err != nil {
+		return nil, err // found a moment ago
+	}
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return nil, err
+	}
+	tags, err := s.readTags(ctx, repo)
+	if errors.Is(err, registry.ErrNotFound) {
+		return map[string]string{}, nil // the repository was deleted meanwhile, or has no tag left
+	}
+	return tags, err
+}
+
+func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
+	if !s.urgent && !s.first {
+		tags, err := s.Registry.TagDigests(ctx, repo)
+		if s.Config.Registry.Type == registry.TypeHarbor {
+			s.pace.Asked += 1 + len(tags)/100
+		}
+		return tags, err
+	}
+	tags := map[string]string{}
+	for tag, err := range s.Registry.Tags(ctx, repo) {
+		if err != nil {
+			return nil, err
+		}
+		tags[tag] = ""
+	}
+	return tags, nil
+}
+
+// sweepTags puts the tags of a repository into the queue that the catalog does not know. It returns the
+// digest that each fallback tag shows, by subject. One that can't be read delays no other.
+func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (indexes map[string]string, failed error) {
+	indexes = map[string]string{}
+	for tag, shown := range tags {
+		ref := catalog.Ref{Repository: repo, Tag: tag}
+		if s.first {
+			s.Judge.Index(ctx, ref)
+		}
+		if registry.IsHoldTag(tag) {
+			if err := s.noteHold(ctx, ref, shown); err != nil {
+				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
+			}
+			continue
+		}
+		if subject, ok := registry.IsFallbackTag(tag); ok {
+			digest, err := s.readIndex(ctx, ref, shown)
+			if ctx.Err() != nil {
+				return nil, err
+			}
+			if err != nil {
+				failed = cmp.Or(failed, fmt.Errorf("reading %s: %w", ref, err))
+				digest = fmt.Sprint("not read in sweep ", s.number) // differs from the last sweep's
+			}
+			indexes[subject] = digest
+			s.Registry.NoteSubject(repo, subject)
+			continue
+		}
+		if _, known := s.Desired.Catalog().Get(ref); known || !s.Config.Headquarters() {
+			continue
+		}
+		if err := s.sweepUnknown(ctx, ref, shown); err != nil {
+			return nil, err
+		}
+	}
+	if !s.Config.Headquarters() {
+		return indexes, failed
+	}
+	// An old image whose tag was deleted is forgotten.
+	err := s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+		if _, listed := tags[tag]; st.IsOld() && !listed {
+			s.Queue.AddFor(work.Key{Repository: repo, Tag: tag}, work.Swept)
+		}
+		return true
+	})
+	return indexes, cmp.Or(failed, err)
+}
+
+// readIndex returns the digest of a fallback tag.
+func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) (digest string, err error) {
+	last, known := s.indexes[ref]
+	switch {
+	case shown != "":
+		digest = shown
+	case !s.share.has(ref) && known:
+		digest = last
+	default:
+		if err := s.pace.Wait(ctx, 1); err != nil {
+			return "", err
+		}
+		if digest, err = s.Registry.Observe(ctx, ref); err != nil {
+			return "", err
+		}
+	}
+	s.newIndexes[ref] = digest
+	return digest, nil
+}
+
+// sweepUnknown puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
+// that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
+// does not wait behind all old tags.
+func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown string) error {
+	due := shown != "" || s.share.has(ref)
+	st, err := s.Refs.Stored(ref)
+	if err != nil {
+		return err
+	}
+	isNew := !st.Known && s.History.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	if !isNew {
+		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil || !due {
+			return err
+		}
+	}
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return err
+	}
+	if isNew {
+		s.Queue.AddUnlessWaiting(work.KeyOf(ref))
+	} else {
+		s.Queue.AddFor(work.KeyOf(ref), work.SweptOld)
+	}
+	return nil
+}
+
+// sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
+// tags is nil if they could not be listed.
+func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, indexes map[string]string) error {
+	ref := catalog.RefOf(rec)
+	if lost, err := s.forgetLostHolds(rec, tags); err != nil || lost {
+		s.Queue.Add(work.KeyOf(ref))
+		return err
+	}
+	rec = s.Desired.Project(rec)
+	shown, listed := tags[ref.Tag]
+	if tags != nil && !listed {
+		return s.sweepMissing(ref, rec)
+	}
+	if shown == "" && !s.share.has(ref) {
+		s.keepReferrers(ref)
+		return nil
+	}
+	why := s.causeOf(ctx, rec, tags, indexes)
+	if why == work.Swept {
+		if shown != "" && s.judged(ref, shown) {
+			return nil
+		}
+		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
+			return err
+		}
+	}
+	requests := 1
+	if why == work.SweptWhole {
+		requests = 3
+	}
+	if err := s.pace.Wait(ctx, requests); err != nil {
+		return err
+	}
+	if tags != nil && !rec.GetDeleted() && s.hasTurn(ref) {
+		if err := s.CheckPlatforms(ctx, rec); err != nil {
+			return err
+		}
+	}
+	s.Queue.AddFor(work.KeyOf(ref), why)
+	return nil
+}
+
+// sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
+// should be missing and this site knows that.
+func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
+	if s.judged(ref, "") {
+		return nil
+	}
+	if !rec.GetDeleted() && s.Desired.Keeps(ref) {
+		s.missing = append(s.missing, work.KeyOf(ref))
+		return nil
+	}
+	st, err := s.Refs.Stored(ref)
+	switch {
+	case !rec.GetDeleted() && (err != nil || !st.Known):
+		return err // the group keeps newer tags, and this one was never here
+	case rec.GetDeleted() && st.Known && st.Base == "" && st.Intent == "" &&
+		st.In(s.Desired.Catalog()).BaseRevision == rec.GetRevision():
+		return nil // this site has removed it
+	}
+	s.Queue.AddFor(work.KeyOf(ref), work.Swept)
+	return err
+}
+
+// forgetLostHolds forgets the holds of a record that the registry does not list, and reports whether there
+// are any.
+func (s *Sweeper) forgetLostHolds(raw *catalogv1.Record, tags map[string]string) (lost bool, err error) {
+	if len(raw.GetReleases()) == 0 || tags == nil {
+		return false, nil
+	}
+	for _, t := range catalog.Content(raw) {
+		digest := t.Descriptor.GetDigest()
+		held, err := s.Registry.HasHold(raw.GetRepository(), digest)
+		if err != nil {
+			return false, err
+		}
+		if _, listed := tags[local.HoldTag(digest)]; !held || listed {
+			continue
+		}
+		lost = true
+		if err := s.Registry.ForgetHold(raw.GetRepository(), digest); err != nil {
+			return false, err
+		}
+	}
+	if lost {
+		s.Refs.SetAhead(catalog.RefOf(raw), 0)
+	}
+	return lost, nil
+}
+
+// CheckPlatforms checks that the registry still has the manifests under an index that it shows. A clean-up
+// that deletes untagged manifests takes them, and the tag shows the same digest as before.
+func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
+	repo, target := rec.GetRepository(), rec.GetTarget()
+	set, err := s.Content.Closure(ctx, target, func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := s.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	})
+	if err != nil || s.Refs.Pending(catalog.RefOf(rec)) != nil {
+		return nil //nolint:nilerr // it is not known here, or is being delivered
+	}
+	for digest, manifest := range set {
+		if !manifest || digest == target.GetDigest() || !registry.ValidDigest(digest) {
+			continue
+		}
+		if err := s.pace.Wait(ctx, 1); err != nil {
+			return err
+		}
+		if _, err := s.Registry.Resolve(ctx, repo, digest); errors.Is(err, registry.ErrNotFound) {
+			return s.Publisher.RepairLostManifest(catalog.RefOf(rec), digest)
+		}
+	}
+	return ctx.Err()
+}

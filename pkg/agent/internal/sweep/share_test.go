@@ -1,0 +1,93 @@
+package sweep
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// TestShare: the sweeps of a round ask for each tag once, and for no more than they may. What is known is as old
+// as the last complete round.
+func TestShare(t *testing.T) {
+	t.Parallel()
+	const tags = 50_000
+	r := newShare(150 * time.Second)
+	sweep := func(whole bool) map[int]bool {
+		asked := map[int]bool{}
+		r.begin(whole)
+		for i := range tags {
+			if r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}) {
+				asked[i] = true
+			}
+		}
+		r.end()
+		return asked
+	}
+	if n := len(sweep(true)); n != tags || r.since.IsZero() {
+		t.Fatalf("the first sweep asked for %d tags", n)
+	}
+	for range 2 {
+		before, seen := r.since, map[int]int{}
+		for n := 0; r.since.Equal(before); n++ {
+			asked := sweep(false)
+			if len(asked) > r.most*11/10 {
+				t.Errorf("sweep %d asked for %d tags, and may for %d", n, len(asked), r.most)
+			}
+			for i := range asked {
+				seen[i]++
+			}
+		}
+		for i, times := range seen {
+			if times != 1 {
+				t.Fatalf("tag %d was asked for %d times in a round", i, times)
+			}
+		}
+		if len(seen) != tags {
+			t.Errorf("a round asked for %d of %d tags", len(seen), tags)
+		}
+	}
+	sweep(false)
+	if n := len(sweep(true)); n != tags {
+		t.Errorf("an urgent sweep within a round asked for %d tags", n)
+	}
+}
+
+// TestChanges: a repository is read again after each change, and once a day without one. Its referrers are asked
+// for in the sweeps after a change.
+func TestChanges(t *testing.T) {
+	t.Parallel()
+	const repo = "app"
+	c := newChanges(5 * time.Minute)
+	c.states = map[string]string{repo: "1"}
+	if c.unchanged(repo, 1) || !c.lately(repo) {
+		t.Error("it counts as unchanged before it was read")
+	}
+	c.asked(repo, true)
+	reread := 0
+	for n := range c.RereadEvery {
+		if !c.unchanged(repo, n) {
+			reread++
+		}
+	}
+	if reread != 1 || c.RereadEvery != 288 || c.lately(repo) {
+		t.Errorf("it was read %d times in %d sweeps without a change", reread, c.RereadEvery)
+	}
+	c.states[repo] = "2"
+	turns := 0
+	for c.lately(repo) {
+		c.asked(repo, false)
+		turns++
+	}
+	if turns != ReferrersEvery {
+		t.Errorf("referrers were asked for in %d sweeps after a change", turns)
+	}
+	delete(c.states, repo) // the list has left it out, or was not read
+	if c.unchanged(repo, 1) || !c.lately(repo) {
+		t.Error("it counts as unchanged although Harbor does not list it")
+	}
+	if c := newChanges(48 * time.Hour); c.unchanged(repo, 7) {
+		t.Error("with a long interval a repository is left out")
+	}
+}

@@ -1,0 +1,280 @@
+// Package sweep compares a whole registry with the catalog at an interval, and queues the refs that may differ.
+// It also releases the holds that are no longer needed. It changes no other tag.
+package sweep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// sweepAgain is the least time between two sweeps.
+const sweepAgain = 2 * time.Second
+
+// Run compares the whole registry with the catalog: at the start, at an interval, and after the
+// registry was unavailable. Notifications make fanout fast; the sweep finds what they missed. What one sweep
+// could not read is soon tried again alone.
+func (s *Sweeper) Run(ctx context.Context) {
+	defer s.lists.Wait()
+	if !s.firstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
+		return
+	}
+	urgent, next := true, time.Now() // next is when the next whole sweep is due
+	for failures := 0; ; {
+		began := time.Now()
+		var err error
+		if began.Before(next) {
+			err = s.retryUnread(ctx)
+		}
+		if !began.Before(next) || errors.Is(err, errReadable) {
+			if urgent {
+				s.comparing.Store(sweeping)
+			}
+			err = s.Sweep(ctx, urgent)
+			wait := s.Config.Sweep.Interval
+			wait = s.Env.Between(wait-wait/10, wait+wait/10)
+			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
+			s.Counts.Sweep.Observe(time.Since(began).Seconds())
+			if err == nil || UnreadOf(err) != nil {
+				s.Checks.Update(func(r *local.RegistryState) {
+					r.Sweep = s.cost(time.Since(began))
+					if !Unlisted(err) && !s.skipped {
+						r.Compared = s.share.since
+					}
+				})
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		s.Counts.Questions.Add(float64(s.requests))
+		wait := time.Until(next)
+		unread := UnreadOf(err)
+		if err != nil {
+			wait = max(min(wait, work.Delay(s.Env, failures, work.BackoffMax, 0)), registry.RetryAfter(err))
+			if unread == nil {
+				next = time.Now().Add(wait)
+			}
+		}
+		s.Checks.Update(func(r *local.RegistryState) {
+			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
+			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
+				r.SweptSince = time.Now()
+			}
+		})
+		s.comparing.CompareAndSwap(sweeping, queued)
+		if err != nil {
+			failures++
+			s.Report.Set()
+			s.Logger.Warn("sweep failed", "error", s.Explainer.Summarize(err), "retry_in", wait)
+			s.Logger.Debug("sweep failed: the error in full", "error", err)
+		} else {
+			failures = 0
+		}
+		nudged, alive := s.History.Stale.Wait(ctx, sweepAgain, wait)
+		if !alive {
+			return
+		}
+		urgent = nudged || err != nil && unread == nil && urgent
+		if nudged {
+			next = time.Now()
+		}
+	}
+}
+
+// The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
+const (
+	sweeping int32 = iota // the sweep has not ended
+	queued                // workers check the tags that it has queued
+	compared
+)
+
+// Comparing reports whether the registry may lack images that are not pending yet, since it was not compared with
+// the catalog after the start, an outage or a loss.
+func (s *Sweeper) Comparing() bool {
+	step := &s.comparing
+	if step.Load() == queued && !s.Queue.HasSwept() {
+		step.CompareAndSwap(queued, compared)
+	}
+	return s.Registry != nil && step.Load() != compared
+}
+
+// Sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
+// changed it sends few requests, spread over time: a list of tags for each repository, and one request for
+// each tag. If there are very many tags, each sweep asks for a share of them: see share. Harbor shows in a few
+// requests what changed: see changes. Referrers are asked for only if something suggests that they changed:
+// see causeOf. One sweep runs at a time.
+type Sweeper struct {
+	Deps
+	// Spread is the time over which the requests of a sweep are spread.
+	Spread time.Duration
+	// listTimeout is how long a sweep waits for the next list of a baseline to end.
+	listTimeout time.Duration
+	// lists are the lists of baselines that are in progress, also those of earlier sweeps.
+	lists sync.WaitGroup
+	// comparing is the step of the last urgent sweep.
+	comparing atomic.Int32
+	// number of this sweep.
+	number uint32
+	// requests of the last sweep, and of the last whole one.
+	requests, wholeRequests int
+	// share is the part of the tags that this sweep asks for.
+	share share
+	// Changes is what Harbor shows of its repositories.
+	Changes changes
+	// referrers is what suggested the state of each ref's referrers when these were last asked for.
+	referrers map[catalog.Ref]string
+	// indexes has the digest that each fallback tag showed.
+	indexes map[catalog.Ref]string
+	// unread has the errors of what this sweep can't read, by repository; "" is the list of repositories.
+	unread map[string]error
+	// unreadBefore is unread of the sweep before.
+	unreadBefore map[string]error
+	// owed are the repositories that an urgent sweep could not read, so that the next one must be urgent for
+	// them.
+	owed map[string]bool
+
+	// The rest is about the sweep in progress.
+
+	pace *work.Pace
+	// first: this site, below headquarters, has no record of an earlier sweep.
+	first bool
+	// urgent: notifications may have been missed.
+	urgent bool
+	// probed: it is known whether the registry may have a referrers API, and referrersAPI says so.
+	probed, referrersAPI bool
+	// newReferrers and newIndexes replace referrers and indexes at the end.
+	newReferrers, newIndexes map[catalog.Ref]string
+	// missing are refs that the registry should show and does not list. They go into the queue together at
+	// the end, so that many deletions are seen to be many.
+	missing []work.Key
+	// skipped: below headquarters, something could not be read. It is not in unread.
+	skipped bool
+	// holds are those that this agent knows, by their names in the registry; nil: not read yet.
+	holds map[string]bool
+	// unavailable is the error of a registry that does not answer. It gets no more requests in this sweep.
+	unavailable error
+}
+
+// New returns a Sweeper that has not swept yet.
+func New(deps Deps) *Sweeper {
+	interval := deps.Config.Sweep.Interval
+	return &Sweeper{
+		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
+		share: newShare(interval / 2), Changes: newChanges(interval),
+		referrers: map[catalog.Ref]string{}, unread: map[string]error{}, owed: map[string]bool{},
+	}
+}
+
+// Sweep puts every ref that the registry or the catalog has into the queue, unless nothing can have changed.
+// What it can't read delays nothing else, and is returned as an unreadError. Another error means that the
+// registry does not answer. At headquarters the baseline comes first, so that old tags are not taken for
+// pushes.
+func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
+	_, err := s.Store.Value(history.BaselineKey)
+	neverSwept := errors.Is(err, store.ErrNotFound)
+	if err != nil && !neverSwept {
+		return err
+	}
+	s.first = neverSwept && !s.Config.Headquarters()
+	s.Begin(urgent)
+	if _, err := s.History.CheckMarker(ctx); err != nil {
+		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
+	}
+	if err := s.releaseUnknownHolds(ctx); err != nil {
+		s.Logger.Warn("holds are released at the next sweep", "error", err)
+	}
+	s.readStates(ctx)
+	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {
+		return err
+	}
+	s.end()
+	s.wholeRequests = s.requests
+	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
+		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
+	}
+	if err := s.ReleaseHolds(ctx); err != nil {
+		s.Logger.Warn("holds are released at the next sweep", "error", err)
+	}
+	if s.unavailable != nil {
+		s.unread = map[string]error{}
+		return s.unavailable
+	}
+	if neverSwept {
+		if err := s.Store.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return s.unreadErr()
+}
+
+// sweepRepositories sweeps the given repositories and those of all records. Those that the last sweep could
+// not read come last, since each may take long again.
+func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
+	for rec := range s.Desired.Catalog().Records() {
+		repos = append(repos, rec.GetRepository())
+	}
+	swept := map[string]bool{}
+	for _, repo := range repos {
+		if swept[repo] || desired.OwnRepository(repo) {
+			continue
+		}
+		swept[repo] = true
+		if s.unreadBefore[repo] != nil {
+			continue
+		}
+		if s.repository(ctx, repo); ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	until := time.Now().Add(retryTime)
+	for repo, was := range s.unreadBefore {
+		if !swept[repo] {
+			continue
+		}
+		if time.Now().Before(until) {
+			s.retryRepository(ctx, repo)
+		} else {
+			s.unread[repo] = was
+			s.repository(ctx, repo) // its records go into the queue all the same
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// Begin prepares the state of a new sweep.
+func (s *Sweeper) Begin(urgent bool) {
+	s.urgent, s.probed, s.referrersAPI, s.unavailable, s.missing = urgent, false, false, nil, nil
+	s.unreadBefore, s.unread, s.skipped, s.holds = s.unread, map[string]error{}, false, nil
+	s.newReferrers = make(map[catalog.Ref]string, len(s.referrers))
+	s.newIndexes = make(map[catalog.Ref]string, len(s.indexes))
+	s.number++
+	s.share.begin(urgent)
+	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most))
+	s.pace = work.NewPace(expected, s.Spread, s.History.Stale)
+	s.pace.Rushed = urgent
+}
+
+func (s *Sweeper) end() {
+	for _, key := range s.missing {
+		s.Queue.AddFor(key, work.SweptWhole)
+	}
+	s.referrers, s.indexes, s.requests = s.newReferrers, s.newIndexes, s.pace.Asked
+	if s.unavailable == nil {
+		s.share.end()
+	}
+}

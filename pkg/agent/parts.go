@@ -1,0 +1,193 @@
+package agent
+
+import (
+	"cmp"
+	"fmt"
+
+	"golang.org/x/time/rate"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
+	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	webpage "github.com/fanout-io/fanout/pkg/web"
+)
+
+// build creates the parts of the agent. Each gets what it needs when it is created, and needs only parts before
+// it. The methods of Agent that a library gets handle what comes in, which begins with Run.
+func (a *Agent) build() error {
+	if err := a.openState(); err != nil {
+		return err
+	}
+	neighbors := &source.Neighbors{Config: a.Config, Node: a.Node, Names: a.Names.Rules, Dial: a.Peers.Transfer, Env: a.env}
+	underway, promotions := new(deliver.Underway), new(promoted.Index)
+	address, err := a.openRegistry(neighbors, underway)
+	if err != nil {
+		return err
+	}
+	a.explainer = &causes.Explainer{Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address}
+	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
+		a.explainer.ConfigFile = file.String()
+	}
+	a.Events = events.New(a.Config.Site, a.explainer.Summarize)
+	if err := cmp.Or(a.claimNames(), a.buildSources(neighbors), a.buildHistory()); err != nil {
+		return err
+	}
+	if err := a.buildActions(underway, promotions); err != nil {
+		return err
+	}
+	a.buildKeeper()
+	return cmp.Or(a.buildRollouts(promotions), a.buildAdmin(), a.registerMeasures())
+}
+
+func (a *Agent) spans() spans.Tracer {
+	return spans.Tracer{Tracer: a.Tracer, Catalog: a.Node.Catalog, Explain: a.explainer.Explain}
+}
+
+func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
+	a.download, a.upload = rate.NewLimiter(rate.Inf, 0), rate.NewLimiter(rate.Inf, 0)
+	a.setLimits(a.Config.Limits)
+	a.content = &source.Local{
+		Registry: a.registry, Checks: a.Checks, Store: a.Store, Platforms: a.desired.Platforms, Heavy: work.NewHeavy(),
+		Logger: a.Logger,
+	}
+	a.sites, err = source.NewSites(neighbors, a.content, a.refs,
+		transfer.FetcherConfig{Download: a.download, Logger: a.Logger, Registerer: a.Metrics})
+	if err != nil {
+		return err
+	}
+	server := &source.Server{Sites: a.sites, Desired: a.desired}
+	a.transfer, err = server.Transfer(transfer.ServerConfig{Upload: a.upload, Logger: a.Logger, Registerer: a.Metrics})
+	return err
+}
+
+func (a *Agent) buildHistory() (err error) {
+	a.history, err = history.Open(history.Deps{
+		Config: a.Config, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
+		NoteMissing: a.explainer.NoteMissing, Report: a.report, Events: a.Events, Logger: a.Logger,
+	})
+	a.overview = overview.New(overview.Deps{
+		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
+		History: a.history, Manifest: a.Store.Manifest, Dial: a.Peers.Conn,
+		Compare: func(ref catalog.Ref) { a.Queue.AddUnlessWaiting(work.KeyOf(ref)) },
+	})
+	return err
+}
+
+// buildActions creates the parts that change the registry and the catalog.
+func (a *Agent) buildActions(underway *deliver.Underway, promotions *promoted.Index) (err error) {
+	a.deliverer = &deliver.Deliverer{
+		Config: a.Config, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
+		Source: source.Chain{a.content, a.sites}, Queue: a.Queue, MergeInput: a.history.MergeInput,
+		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway,
+		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+	}
+	a.auditor = &audit.Auditor{
+		Config: a.Config, Env: a.env, Registry: a.registry, Embedded: a.Embedded, Store: a.Store, Desired: a.desired,
+		Refs: a.refs, Content: a.content, Sites: a.sites, HoldContent: a.deliverer.HoldContent,
+		Failures: a.Queue.Failures, FirstSweep: a.Checks.FirstSweep(),
+		Summarize: a.explainer.Summarize, Scrub: a.Counts.Scrub, Events: a.Events, Logger: a.Logger,
+	}
+	a.publisher, err = publish.Open(publish.Deps{
+		Config: a.Config, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
+		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.Queue,
+		Policies: a.faults.Policies, Promotions: promotions,
+		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+	})
+	return err
+}
+
+// buildKeeper creates the workers, and the parts that find work for them.
+func (a *Agent) buildKeeper() {
+	a.monitor = &upkeep.Monitor{
+		Ping: a.Registry.Ping, CheckMarker: a.history.CheckMarker, Recheck: work.NewNudge(), Address: a.explainer.Address,
+		Back:   func() { a.Queue.Hurry(); a.history.Stale.Set() },
+		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
+	}
+	a.missing = &upkeep.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.Queue}
+	a.webhooks = &upkeep.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
+	reporter := &keeper.Reporter{
+		Config: a.Config, Env: a.env, Refs: a.refs, Explainer: a.explainer, DiskError: a.Node.DiskTrouble,
+		Recheck: a.monitor.Recheck, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
+	}
+	a.keeper = &keeper.Keeper{
+		Config: a.Config, Env: a.env, Desired: a.desired, Refs: a.refs, Queue: a.Queue, Node: a.Node,
+		Registry: a.registry, Content: a.content, History: a.history, Announced: a.publisher.Announced,
+		Deliverer: a.deliverer, Publisher: a.publisher, RepairHolds: a.auditor.RepairHolds,
+		Failed: reporter.Failed, ExplainDrift: a.explainer.ExplainDrift, Events: a.Events, Logger: a.Logger,
+	}
+	a.follower = &keeper.Follower{
+		Config: a.Config, Node: a.Node, Desired: a.desired, Refs: a.refs, Names: a.Names, Queue: a.Queue,
+		SweptBefore: a.history.SweptBefore, Stale: a.history.Stale, Report: a.report, Events: a.Events, Logger: a.Logger,
+	}
+	a.sweeper = sweep.New(sweep.Deps{
+		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store,
+		Names: a.Names, Desired: a.desired, Refs: a.refs, History: a.history, Node: a.member, Judge: a.keeper,
+		Publisher: a.publisher, Queue: a.Queue,
+		Report: a.report, Explainer: a.explainer, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
+	})
+}
+
+func (a *Agent) buildRollouts(promotions *promoted.Index) (err error) {
+	c := rollout.Config{
+		Group: a.Config.Group, Headquarters: a.Config.Headquarters(),
+		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify,
+		Node: a.Node, Propose: a.member.Change, OtherHistory: a.member.OtherHistory, Manifest: a.Store.Manifest,
+		Promotions: promotions, AskReceipts: a.overview.AskReceipts,
+		Values: a.Store, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.env,
+	}
+	if a.Config.Trust.Records == "signed" && a.Identity != nil {
+		c.VerifySigned = a.Identity.VerifySigned
+	}
+	a.rollouts, err = rollout.New(c)
+	return err
+}
+
+// buildAdmin creates the parts that answer people and other agents.
+func (a *Agent) buildAdmin() (err error) {
+	authority := &issuer.Issuer{
+		Config: a.Config, Identity: a.Identity, Node: a.member, Peers: a.Peers, Calls: a.Calls, Events: a.Events, Logger: a.Logger,
+	}
+	a.doctor = &diagnose.Doctor{
+		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
+		Peers: a.Peers, Faults: a.faults, Issuer: authority, Overview: a.overview,
+		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Notifications: &a.publisher.Webhooks,
+		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: &a.history.Existing,
+		Desired: a.desired, Refs: a.refs, Content: a.content, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
+		Compare: func(ref catalog.Ref) { a.Queue.Add(work.KeyOf(ref)) }, Explainer: a.explainer,
+	}
+	a.admin = &admin.Parts{
+		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Peers: a.Peers,
+		Faults: a.faults, Registry: a.registry, Names: a.Names, Desired: a.desired, Refs: a.refs, Content: a.content,
+		Sites: a.sites, Reserve: a.Queue.Reserve, Auditor: a.auditor, Doctor: a.doctor, History: a.history,
+		Issuer: authority, Overview: a.overview, Publisher: a.publisher,
+		Explainer: a.explainer, Calls: a.Calls, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+	}
+	itself := &admin.Server{Parts: a.admin, Local: true}
+	a.issuer = &issuer.Service{Issuer: authority, Groups: itself}
+	page := webpage.Config{Fabric: admin.Page{Server: itself}, Logger: a.Logger, Registerer: a.Metrics}
+	if a.Login != nil {
+		a.readers = readers.New(a.Login, admin.Page{Server: itself}, a.guard(guard.Login), a.Config)
+		page.Readers = a.readers
+	}
+	a.page, err = webpage.New(page)
+	return err
+}

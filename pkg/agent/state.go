@@ -1,0 +1,180 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// openState opens the node, and what this site knows of the catalog and of its refs.
+func (a *Agent) openState() (err error) {
+	cfg := a.Config
+	if a.Calls, err = calls.Open(a.env, filepath.Join(cfg.DataDir, "calls"), a.Logger); err != nil {
+		return err
+	}
+	if a.RegistryOpenSince, err = setup.RegistryOpenSince(cfg, a.Store); err != nil {
+		return err
+	}
+	a.Peers = peers.NewPeers(a.env, a.Identity, cfg.Group, a.countedTo)
+	if a.Node, err = tree.New(a.treeConfig()); err != nil {
+		return err
+	}
+	a.member = member.New(a.Node, cfg)
+	a.faults = &faults.Known{Config: cfg, Catalog: a.Node.Catalog}
+	a.faults.SetConfig(setup.Faults(cfg))
+	if a.desired, err = desired.New(cfg, a.Node.Catalog); err != nil {
+		return err
+	}
+	rules := naming.RenameRules(cfg.Registry.Names.List())
+	a.Store.Name = rules.Name
+	a.refs, err = refs.Open(refs.Deps{
+		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.Queue, Report: a.report,
+	})
+	a.Names = &naming.Names{Rules: rules, InUse: a.refs.InUse}
+	return err
+}
+
+func (a *Agent) treeConfig() tree.Config {
+	c := a.Config
+	tc := setup.ConfiguredTree(c)
+	tc.Incarnation, tc.Version, tc.Trust = a.Store.Incarnation(), a.Version, a.trust
+	tc.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
+	tc.Dial, tc.DialTunnel = a.Peers.Conn, a.Peers.Tunnel
+	tc.AuthorizePeer = func(ctx context.Context, group, site string) error {
+		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
+	}
+	tc.Manifests = source.Manifests{Store: a.Store.Store}
+	tc.OnParent = a.parentChanged
+	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
+	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.env
+	if a.Identity != nil {
+		isMember := func(id identity.ID) error {
+			if id.Group != c.Group || id.Site == "" {
+				return fmt.Errorf("%s is not a member of group %s", id, c.Group)
+			}
+			return nil
+		}
+		tc.RaftServerTLS, tc.RaftClientTLS = a.Identity.ServerTLS(), a.Identity.ClientTLS(isMember)
+		tc.WatchConn = func(c *tls.Conn) net.Conn { return a.Identity.Watch(c, c.NetConn(), c.ConnectionState(), isMember) }
+	}
+	return tc
+}
+
+// openRegistry creates the client of the site's registry, and the registry itself if it is embedded. It returns
+// the registry's address.
+func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Underway) (address string, err error) {
+	r := a.Config.Registry
+	rc := setup.ConfiguredRegistry(r)
+	if a.Names.Rules != nil {
+		rc.Rename = a.Names.NameHere
+	}
+	rc.NewProject, rc.MayWrite = neighbors.NewProject, a.desired.MayWrite
+	rc.UserAgent, rc.HeaderTimeout = userAgent(a.Version), cmp.Or(a.opts.RegistryTimeout, registryTimeout)
+	rc.Logger, rc.Env = a.Logger, a.env
+	switch r.Type {
+	case "none":
+		return "", nil
+	case "embedded":
+		if err := a.openEmbedded(underway); err != nil {
+			return "", err
+		}
+		_, address, _ = strings.Cut(a.Embedded.URL(), "://")
+		a.Registry, err = a.Embedded.Client(rc)
+	default:
+		address = rc.URL
+		a.Registry, err = registry.New(rc)
+	}
+	a.registry = &local.Registry{
+		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
+	}
+	return address, err
+}
+
+func (a *Agent) openEmbedded(underway *deliver.Underway) error {
+	access, err := setup.LoadRegistryAccess(a.Config, a.Identity,
+		func() *catalogv1.Access { return a.Node.Catalog().Access() }, a.Logger)
+	if err != nil {
+		return err
+	}
+	a.registryCert = access.Cert
+	setup.RefusePushesUntilReplayed(access.Auth, a.member.CheckReplayed)
+	collection := &upkeep.Collection{
+		Desired: a.desired, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
+	}
+	r, count := a.Config.Registry, upkeep.CollectionReporter(a.Metrics)
+	a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
+		TLS: access.TLS, Auth: access.Auth, Env: a.env, Logger: a.Logger,
+		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.desired.Platforms,
+		Keep: collection.Keep, Forget: a.Store.ForgetAll, // the store has the registry's names
+		Collected: func(c registry.Collection, err error) { count(a.Events, c, err) },
+		Notify:    func(ctx context.Context, body []byte) error { return a.hooked(ctx, registry.ParseDistribution, body) },
+	})
+	return err
+}
+
+func userAgent(version string) string { return "fanoutd/" + version }
+
+// namesKey is the key in the store of registry.names as they were at the last start.
+const namesKey = "names"
+
+// claimNames finds out which repositories have names in the registry already, and reports if the rules have
+// changed.
+func (a *Agent) claimNames() error {
+	if a.Registry == nil {
+		return nil
+	}
+	before, err := a.Store.Value(namesKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	repos, err := a.Store.Repositories()
+	if err != nil {
+		return err
+	}
+	if rules := string(a.Config.Registry.Names); string(before) != rules {
+		if len(repos) > 0 {
+			a.Events.Normal("NamesChanged", "", "registry.names has changed: images are delivered under their new names; "+
+				"what is under the old ones stays, and can be deleted in the registry")
+			a.Logger.Info("registry.names has changed; images under old names stay in the registry")
+		}
+		if err := a.Store.PutValue(namesKey, []byte(rules)); err != nil {
+			return err
+		}
+	}
+	if a.Names.Rules == nil {
+		return nil
+	}
+	for _, repo := range append([]string{registry.MarkerRepository, registry.ScratchRepository}, repos...) {
+		if has, err := a.refs.Shows(repo); err != nil {
+			return err
+		} else if has || desired.OwnRepository(repo) {
+			a.Names.Claim(repo)
+		}
+	}
+	return nil
+}

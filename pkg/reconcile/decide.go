@@ -1,0 +1,279 @@
+package reconcile
+
+import (
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Facts is everything that is known of one ref at one site, before any costly request.
+type Facts struct {
+	Input
+
+	// Swept means that only a sweep asked for the ref. A sweep finds work and does not do it.
+	Swept bool
+	// Shadow means that something else fills the repository, and the agent only compares.
+	Shadow bool
+	// Frozen means that a freeze keeps the tag as it is.
+	Frozen bool
+
+	// Overwritten means that a delivery has replaced a push which is not published.
+	Overwritten bool
+	// Announced means that the registry has just reported a push that it does not show yet.
+	Announced bool
+	// Deletion is this site's deletion of the ref that the catalog lists, or nil.
+	Deletion *catalogv1.Deletion
+	// DeletionReported means that the registry has reported that the tag was deleted. ImageDeleted means that the
+	// report also named the image of Theirs.
+	DeletionReported, ImageDeleted bool
+
+	// Index means that the target of Theirs is an index of platforms.
+	Index bool
+	// LacksPlatforms means that this site delivered fewer platforms of it than it subscribes to now.
+	LacksPlatforms bool
+	// Incomplete means that something under the tag was found lost.
+	Incomplete bool
+
+	// Shared means that other members of the group use the same storage.
+	Shared bool
+	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
+	UpToDate bool
+
+	// DisputedFor is how long the decisions on Ours have had Disputed set.
+	DisputedFor time.Duration
+	// NotificationDelay is how long the notification of a push may take. DeletionTime is how long the registry
+	// may take to delete a tag. RecordDelay is how long a record may take that another member has delivered.
+	NotificationDelay, DeletionTime, RecordDelay time.Duration
+
+	// Answers has the answers to the questions that Decide has asked so far.
+	Answers map[Question]bool
+}
+
+// Question is a fact that costs requests to the registry, so that Decide asks for it only when it matters.
+type Question int
+
+// The questions.
+const (
+	// HasPlatforms: does the registry have all platforms of the index that this site subscribes to?
+	HasPlatforms Question = iota + 1
+	// IsListed: does the registry list the tag, although that shows nothing?
+	IsListed
+	// IsIntact: is it still true that the registry was neither wiped nor restored?
+	IsIntact
+	// ChangedByUser: does other content show that the tag's state does not come from a backup?
+	ChangedByUser
+	// HasReferrers: does the registry list all referrers of the record?
+	HasReferrers
+)
+
+// Next is the next step for a ref.
+type Next int
+
+// The next steps.
+const (
+	// Act: carry out the verdict.
+	Act Next = iota
+	// Ask: answer the question, and decide again.
+	Ask
+	// Requeue: a sweep has found work. Leave it to a regular worker.
+	Requeue
+	// Pause: decide again after the wait. Without a wait, the check of the announced push brings the ref back.
+	Pause
+	// StandBy: another member may have changed the shared storage. Try again later.
+	StandBy
+	// Freeze: deliver only the content, and leave the tag.
+	Freeze
+	// Watch: only report the verdict, since the repository is in shadow mode.
+	Watch
+	// Republish: publish the push that was overwritten.
+	Republish
+	// Recall: store that the registry showed the record before its deletion, and decide again.
+	Recall
+	// Distrust: note that the registry was wiped or restored, and decide again.
+	Distrust
+)
+
+// Decision is what to do about a ref now.
+type Decision struct {
+	Next Next
+	Verdict
+	Question Question      // with Ask
+	Wait     time.Duration // with Pause
+
+	// Moves means that the tag will show something else than this site last made it show.
+	Moves bool
+	// Turn means that only the member whose turn it is may act on the shared storage.
+	Turn bool
+	// Disputed means that the decision depends on how long the tag has shown Ours.
+	Disputed bool
+	// Withdraw means that the tag is back, so its listed deletion must be withdrawn first.
+	Withdraw bool
+	// Forget means that the stored state of the ref no longer says anything.
+	Forget bool
+}
+
+// Publishes reports whether an action proposes a record or a tombstone.
+func (a Action) Publishes() bool { return a == Publish || a == Unpublish }
+
+// Changes reports whether an action changes the registry, the catalog or the base.
+func (a Action) Changes() bool { return a != None && a != Report && a != Accept && a != Foreign }
+
+// Decide returns the next step for a ref. It starts with the verdict of Merge and applies the rules below in
+// order, until one of them sets another step than Act. Rules that ask come after those that may make the
+// question unnecessary.
+func Decide(f Facts) Decision {
+	d := decider{Facts: f, Decision: Decision{Verdict: Merge(f.Input)}}
+	if f.Ours.Digest != "" {
+		d.Withdraw, d.Deletion = f.Deletion != nil, nil
+	}
+	rules := []func(){d.overwritten, d.platforms, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared}
+	if f.Shadow {
+		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
+	}
+	for _, rule := range rules {
+		if rule(); d.Next != Act {
+			break
+		}
+	}
+	return d.Decision
+}
+
+// decider applies the rules to a decision.
+type decider struct {
+	Facts
+	Decision
+}
+
+// ask returns the answer to a question. If there is none yet, the next step is to ask.
+func (d *decider) ask(q Question) (yes, answered bool) {
+	if yes, answered = d.Answers[q]; !answered {
+		d.Next, d.Question = Ask, q
+	}
+	return yes, answered
+}
+
+// pause lets the ref wait until the tag has been as it is for some time.
+func (d *decider) pause(atLeast time.Duration) {
+	if d.Disputed = true; d.DisputedFor < atLeast {
+		d.Next, d.Wait = Pause, atLeast-d.DisputedFor
+	}
+}
+
+// live reports whether the tag should exist at this site.
+func (d *decider) live() bool { return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept }
+
+// overwritten publishes a push that a delivery has replaced, before anything else changes the tag.
+func (d *decider) overwritten() {
+	if d.Overwritten {
+		d.Next = Republish
+	}
+}
+
+// platforms delivers an index again if the registry lacks platforms of it. Where another client may have pushed
+// the index, only the registry knows.
+func (d *decider) platforms() {
+	if d.Action != None && d.Action != Adopt || d.Place == Headquarters || !d.live() || !d.Index ||
+		d.Ours.Digest != catalog.TagDigest(d.Theirs) {
+		return
+	}
+	lacks := d.LacksPlatforms
+	if d.Action == Adopt && !d.Base.Known {
+		has, answered := d.ask(HasPlatforms)
+		lacks = answered && !has
+	}
+	if lacks {
+		d.Verdict = verdict(Deliver, "the registry lacks platforms that this site subscribes to")
+	}
+}
+
+// sweep leaves work to a regular worker, since only few workers serve the sweep.
+func (d *decider) sweep() {
+	if d.Swept && d.Action.Changes() {
+		d.Next, d.Disputed = Requeue, d.DisputedFor > 0
+	}
+}
+
+// announced publishes nothing while the registry still shows what was there before a push.
+func (d *decider) announced() {
+	if d.Action.Publishes() && d.Announced {
+		d.Next = Pause
+	}
+}
+
+// losses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
+// has lost its manifest, unless the registry is just deleting it.
+func (d *decider) losses() {
+	if !d.live() || d.Theirs.GetRevision() < d.BaseRevision {
+		return
+	}
+	if d.Ours.Digest != "" {
+		if d.Incomplete && d.Ours.Digest == catalog.TagDigest(d.Theirs) {
+			d.Verdict = verdict(Deliver, "something under it was lost")
+		}
+		return
+	}
+	deleted := d.Action == Unpublish || d.Action == Report || d.Action == Accept
+	if d.Action == Deliver || !deleted && !d.Incomplete {
+		return
+	}
+	if listed, _ := d.ask(IsListed); listed {
+		d.Verdict = verdict(Deliver, "the tag is there, and its manifest was lost")
+		d.pause(d.DeletionTime)
+	}
+}
+
+// intact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
+// deletions and older pushes. A new ref with a notification is a push in any case.
+func (d *decider) intact() {
+	if !d.Action.Publishes() || d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero() {
+		return
+	}
+	if intact, answered := d.ask(IsIntact); answered && !intact {
+		d.Next = Distrust
+	}
+}
+
+// conflict waits for the notification that says when the tag was pushed, since that may resolve the conflict.
+func (d *decider) conflict() {
+	if d.Action == Conflict && d.PushedAt.IsZero() {
+		d.pause(d.NotificationDelay)
+	}
+}
+
+// freeze keeps a tag from moving. To restore what this site last made it show is no move.
+func (d *decider) freeze() {
+	switch want := catalog.TagDigest(d.Theirs); d.Action {
+	case Deliver, Conflict:
+		d.Moves = d.Ours.Digest != want && !(d.Base.Known && d.Base.Digest == want)
+	case Remove, Trim:
+		d.Moves = true
+	}
+	if d.Moves && d.Frozen {
+		d.Next = Freeze
+	}
+}
+
+// shared lets one member at a time change a shared storage. A tag that this site did not put there may show a
+// record that it has not received yet, and must not be turned back.
+func (d *decider) shared() {
+	if !d.Shared {
+		return
+	}
+	switch d.Action {
+	case Deliver, Conflict, Remove, Report:
+		d.Turn = d.Action != Report
+		if ours := d.Ours.Digest; ours == d.Base.Digest || d.Intent != "" && ours == d.Intent {
+			return
+		}
+		if d.Disputed = true; d.DisputedFor < d.RecordDelay || !d.UpToDate {
+			d.Next = StandBy
+		}
+	case Adopt:
+		if d.Referrers {
+			has, _ := d.ask(HasReferrers) // another member may have delivered them
+			d.Referrers, d.Turn = !has, !has
+		}
+	}
+}
