@@ -26,7 +26,7 @@ type Access struct {
 	Revoked []Revoked `json:"revoked,omitempty"`
 }
 
-// Revoked is a site or user whose certificates from before a time are refused.
+// Revoked is a site or user whose certificates are refused if they were issued before a certain time.
 type Revoked struct {
 	// ID is as in the certificate, such as "user/alice".
 	ID     string     `json:"id"`
@@ -49,12 +49,13 @@ type Grant struct {
 	Repositories []string `json:"repositories"`
 }
 
-// Person is somebody who may not approve under one name what they started under another.
+// Person lists the names of one person, who may not approve a rollout under one name after starting it under
+// another.
 type Person struct {
 	Names []string `json:"names"`
 }
 
-// AccessOf converts the table of who may do what.
+// AccessOf converts the access table to its document.
 func AccessOf(t *catalogv1.Access) Access {
 	doc := Access{SchemaVersion: SchemaVersion, Version: t.GetVersion(), ChangedBy: t.GetChangedBy(),
 		ChangedAt: moment(t.GetChangedAt()), Bindings: []Binding{}, Grants: []Grant{}, AllowSelfApproval: t.GetAllowSelfApproval()}
@@ -135,7 +136,7 @@ type Permission struct {
 	Reason        string `json:"reason,omitempty"`
 }
 
-// Text is yes, or no with the reason.
+// Text returns "yes", or "no" and the reason.
 func (p Permission) Text(Style) string {
 	if p.Allowed {
 		return "yes\n"

@@ -34,7 +34,7 @@ type MissingMember struct {
 	Reason string `json:"reason"`
 }
 
-// Add adds a response.
+// Add adds the calls in a response to the document.
 func (d *Calls) Add(r *adminv1.CallsResponse) {
 	if r.GetMissing() {
 		d.Missing = append(d.Missing, MissingMember{r.GetSite(), r.GetMessage()})

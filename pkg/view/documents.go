@@ -200,7 +200,8 @@ type Pending struct {
 	RefsTotal uint64 `json:"refsTotal"`
 }
 
-// PendingRef is a ref that a site doesn't have as it should, with the cause and the fix if they are known.
+// PendingRef is a ref that differs from the catalog at a site. It has the cause and the fix, if they are
+// known.
 type PendingRef struct {
 	Ref string `json:"ref"`
 	Site
@@ -247,7 +248,7 @@ type Image struct {
 	Sites     uint32  `json:"sites,omitempty"`
 }
 
-// Event is the line of `events`.
+// Event is one line of `events`.
 type Event struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Time          *time.Time `json:"time,omitempty"`

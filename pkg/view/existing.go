@@ -21,7 +21,7 @@ func (e Existing) Text(Style) string {
 	return b.String()
 }
 
-// ExistingText returns the number of unpublished images from before fanout, and how to publish them.
+// ExistingText says how many images that are older than the agent are not published, and how to publish them.
 func ExistingText(n uint64) string {
 	text := " images were here before fanout and are not published"
 	if n == 1 {

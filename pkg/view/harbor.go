@@ -24,7 +24,7 @@ type ImportedFile struct {
 	Notes []string `json:"notes"`
 }
 
-// Text lists the files, and says how to go on.
+// Text lists the files and the next steps.
 func (d ImportedRules) Text(s Style) string {
 	var rows [][]cell
 	notes := 0

@@ -51,7 +51,7 @@ type HarborRight struct {
 	For    string `json:"for"`
 }
 
-// HarborWebhook is the webhook of all projects.
+// HarborWebhook is the webhook that each project gets.
 type HarborWebhook struct {
 	URL          string          `json:"url"`
 	SecretFile   string          `json:"secretFile"`

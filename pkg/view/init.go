@@ -29,7 +29,7 @@ type FirstSite struct {
 	Service string `json:"service,omitempty"`
 }
 
-// Text says how to go on.
+// Text returns the next steps.
 func (d FirstSite) Text(Style) string {
 	var b strings.Builder
 	b.WriteString("Created site " + d.Site + " of " + d.Group + " at " + d.Address + ", with " + d.User + " as administrator. ")

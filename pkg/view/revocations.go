@@ -8,7 +8,7 @@ type Revocation struct {
 	Revoked bool   `json:"revoked"`
 }
 
-// Text is one line.
+// Text returns the result in one line.
 func (r Revocation) Text(Style) string {
 	if r.Revoked {
 		return "revoked the certificates of " + Clean(r.ID) + "\n"
@@ -24,7 +24,7 @@ type RotatedAuthority struct {
 	Finished bool `json:"finished"`
 }
 
-// Text is the next step.
+// Text returns the next step.
 func (r RotatedAuthority) Text(Style) string {
 	if r.Finished {
 		return "only the new authority in " + Clean(r.Dir) + " is trusted now\n"

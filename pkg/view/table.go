@@ -7,7 +7,7 @@ import (
 	"github.com/cheggaaa/pb/v3"
 )
 
-// Style of a text.
+// Style describes how a text is shown.
 type Style struct {
 	Color bool
 	// Width is the number of columns of a terminal. 0: no limit, as in a file.

@@ -31,7 +31,7 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 		Command: strings.Join(words, " "), EndsAt: moment(t.GetEndsAt())}
 }
 
-// Text is the command alone, so that it can be passed on.
+// Text returns only the join command, so that a script can pass it on.
 func (t NewToken) Text(Style) string { return Clean(t.Command) + "\n" }
 
 // Tokens is the document of `token list`.
@@ -82,5 +82,5 @@ type DeletedToken struct {
 	ID            string `json:"id"`
 }
 
-// Text is one line.
+// Text returns the result in one line.
 func (d DeletedToken) Text(Style) string { return "deleted " + d.ID + "\n" }

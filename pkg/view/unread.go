@@ -8,7 +8,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// UnreadRegistry is a registry at headquarters to which newer pushes are not known.
+// UnreadRegistry is a registry at headquarters that may have pushes which its agent has not seen.
 type UnreadRegistry struct {
 	Site  string     `json:"site"`
 	Since *time.Time `json:"since,omitempty"`
@@ -26,7 +26,7 @@ func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 	return out
 }
 
-// Text explains it. Ages are relative to now, which can be nil.
+// Text explains why pushes may be unknown. Ages are relative to now, which can be nil.
 func (r UnreadRegistry) Text(now *time.Time) string {
 	when := since(now, r.Since)
 	why := "its registry can't be read" + when
