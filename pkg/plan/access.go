@@ -13,7 +13,7 @@ import (
 // userName is the name of a person in a binding: "*", alice, hq/guangdong/bob or oidc:carol@example.com.
 var userName = regexp.MustCompile(`^(\*|[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*|oidc:\S+)$`)
 
-// ParseAccess reads who may do what. Errors have the same form as those of Parse.
+// ParseAccess reads an access file. Errors have the same form as those of Parse.
 func ParseAccess(name string, data []byte) (*catalogv1.Access, error) {
 	return parseAccess(&source{name: name}, data)
 }

@@ -17,7 +17,7 @@ import (
 // MaxNotes is the largest size of a release's notes, in bytes.
 const MaxNotes = 8 << 10
 
-// Release is a release file: what moves together, as which version of the product.
+// Release is a release file. It lists the refs that make up one version of a product, and that move together.
 type Release struct {
 	Name, Version, Notes string
 	// Refs are the images, as REPOSITORY:TAG or REPOSITORY:TAG@DIGEST. REPOSITORY can be a pattern; then there is no
