@@ -18,8 +18,8 @@ import (
 // ErrInUse means that an agent uses a data directory.
 var ErrInUse = errors.New("an agent uses this directory")
 
-// MembersIn returns the members of the group whose raft log is in a data directory: their sites by incarnation. It is empty if
-// there is no log. It changes nothing there.
+// MembersIn reads the raft log in a data directory, and returns the site of each member, keyed by its
+// incarnation. The result is empty if there is no log. MembersIn does not change the directory.
 func MembersIn(dataDir string) (sites map[string]string, err error) {
 	dir := filepath.Join(dataDir, "raft")
 	defer func() {

@@ -23,8 +23,9 @@ func (n *Node) Subtree(group string) (out []*catalogv1.Group) {
 	return out
 }
 
-// Gone returns nil if a group and all below it are unreachable from this root. Otherwise the error wraps
-// ErrRefused and names the one that is not. At other members it returns ErrNotRoot.
+// Gone returns nil if a group and all groups below it are unreachable from this root. Otherwise the error
+// wraps ErrRefused and names a group that is reachable. If this member is not the root, Gone returns
+// ErrNotRoot.
 func (n *Node) Gone(group string) error {
 	l := n.leadership.Load()
 	if l == nil {
@@ -54,8 +55,9 @@ func (l *leadership) gone(group string) error {
 	return nil
 }
 
-// ForgetGroup removes a group that is gone, and all below it, from the catalog and from this root's health.
-// Groups between must have removed it before, or they report it again. Removing it twice is not an error.
+// ForgetGroup removes an unreachable group and all groups below it from the catalog and from this root's
+// health. The groups between this one and that group must remove it first, or they report it again. Removing
+// it twice is not an error.
 func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 	l := n.leadership.Load()
 	if l == nil {

@@ -16,8 +16,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// HealthView is the health that a member knows at one moment: at a root, that of its group and all below; at
-// other members, little more than its own. Read only.
+// HealthView is a snapshot of the health that a member knows. A root knows the health of its group and of all
+// groups below it. Other members know little more than their own. Callers must not modify it.
 type HealthView struct {
 	AsOf time.Time
 	// Groups, parents before children.
@@ -28,8 +28,8 @@ type HealthView struct {
 	records *catalog.Snapshot
 }
 
-// Pending returns a ref if it is pending at a site, else nil. Only the refs for which the view was made are
-// known. Of a site with very many pending refs, the state may be known without the details.
+// Pending returns a ref if it is pending at a site, or nil. The view knows only the refs that were passed to
+// Health. If the site has very many pending refs, the result may have only the state, without details.
 func (v HealthView) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return v.pending.Get(site, ref, v.records)
 }

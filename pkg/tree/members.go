@@ -14,9 +14,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// AddMember allows a site to join the group: from then on its agent is accepted, and added when it asks. It
-// may be repeated. It works only at the root: ErrNotRoot. ErrRefused, and ErrInvalid of the catalog, give the
-// reason why the site can't be added.
+// AddMember allows a site to join the group. From then on, the root adds the site's agent when that asks to
+// join. The call may be repeated. It returns ErrNotRoot if this member is not the root. If the site can't be
+// added, it returns ErrRefused or the catalog's ErrInvalid, with the reason.
 func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalogv1.Member, error) {
 	l := n.leadership.Load()
 	if l == nil {
@@ -92,10 +92,12 @@ func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site
 	return nil, nil
 }
 
-// RemoveMember removes a site from the group for good: it stays marked as removed until AddMember names it
-// again. It works only at the root: ErrNotRoot. The root does not remove itself: it transfers its leadership
-// and returns ErrNotRoot, so that the caller asks the next root. ErrNotMember: there is no such site.
-// ErrRefused gives the reason why the group needs it. It may be repeated.
+// RemoveMember removes a site from the group. The site stays marked as removed until AddMember adds it again.
+// The call may be repeated.
+//
+// It returns ErrNotRoot if this member is not the root. The root does not remove itself: it transfers its
+// leadership and returns ErrNotRoot, so that the caller asks the next root. It returns ErrNotMember if there
+// is no such site, and ErrRefused with the reason if the group needs the site.
 func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	l := n.leadership.Load()
 	if l == nil {

@@ -56,8 +56,8 @@ func checkProgress(p *catalogv1.ResyncProgress) error {
 	return nil
 }
 
-// Received returns the part of this group's demand whose records a snapshot has; nil: all of it, or it is not
-// known.
+// Received returns the part of this group's demand for which a snapshot has the records. It returns nil if
+// the snapshot has the records of the whole demand, or if that is not known.
 func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 	demand, _ := n.demandOf(snap)
 	return snap.Received(demand)

@@ -241,8 +241,9 @@ func (a *attachClient) currentOffer() (parent, epoch string) {
 	return a.group, a.foreignEpoch
 }
 
-// ForeignEpoch returns why this group does not follow its parent, if their catalogs have different histories, and
-// after a semicolon what to do. It is empty if it follows, and at members that are not the root.
+// ForeignEpoch explains why this group does not follow its parent, if their catalogs have different
+// histories. The text has the reason, a semicolon, and the fix. It is empty if the group follows its parent,
+// or if this member is not the root.
 func (n *Node) ForeignEpoch() string {
 	l := n.leadership.Load()
 	if l == nil || l.attach == nil {

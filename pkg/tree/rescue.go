@@ -21,10 +21,12 @@ const (
 )
 
 // RestoreCatalog restores a saved catalog at the root of a headquarters that has published nothing. It
-// returns the position at which the new epoch begins; groups that followed the saved catalog up to there
-// continue. The restore is first tried on an empty machine. ErrNotRoot: nothing was done. ErrRefused: the
-// catalog can't be restored, for the given reason. After any other error it may be partly restored: restore
-// again. Until then nothing can be published.
+// returns the position at which the new epoch begins. Groups that are not beyond that position continue by
+// themselves. The restore is first tried on an empty state machine.
+//
+// After ErrNotRoot nothing was done. ErrRefused gives the reason why the catalog can't be restored. After any
+// other error the catalog may be partly restored, and nothing can be published until the caller restores it
+// again.
 func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	saved *catalog.Snapshot) (*catalogv1.Position, error) {
 	if !n.cfg.headquarters() {
@@ -183,11 +185,12 @@ func restoreChange(r *catalogv1.RestoreCatalog) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_RestoreCatalog{RestoreCatalog: r}}
 }
 
-// AcceptEpoch lets this group follow a catalog that does not continue its own; an empty epoch means the one
-// that its parent has now. The parent then sends all of it, and it replaces the group's catalog at once.
-// AcceptEpoch returns that epoch and the position that is replaced. Accepting the group's own epoch cancels
-// an earlier call. ErrNotRoot: nothing was done. ErrRefused: there is nothing to accept, for the given
-// reason.
+// AcceptEpoch lets this group follow a catalog that does not continue its own. An empty epoch means the one
+// that the parent has now. The parent then sends its whole catalog, which replaces the group's catalog in one
+// step. AcceptEpoch returns the epoch and the position that is replaced. Accepting the group's own epoch
+// cancels an earlier call.
+//
+// After ErrNotRoot nothing was done. ErrRefused gives the reason why there is nothing to accept.
 func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *catalogv1.Position, error) {
 	if n.cfg.headquarters() {
 		return "", nil, refused("group %s is headquarters, which follows only its own epoch; accept the "+

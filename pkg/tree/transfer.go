@@ -12,8 +12,8 @@ import (
 )
 
 // Lead transfers leadership to a member, or to the most suitable one if site is empty. It returns the new
-// root once this member knows it. It works only at the root: ErrNotRoot. ErrNotMember: there is no such site.
-// ErrRefused: it can't lead now, or must not.
+// root once this member knows it. It returns ErrNotRoot if this member is not the root, ErrNotMember if there
+// is no such site, and ErrRefused if the site can't or must not lead now.
 func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	l := n.leadership.Load()
 	if l == nil {

@@ -109,8 +109,8 @@ func (s *trustState) withheld(snap *catalog.Snapshot, parent string, since, now 
 		"of %s", parent, s.owed.Revision, s.owed.At.Format(time.RFC3339), parent)
 }
 
-// Withheld explains that the parent keeps news of headquarters from this group, though it is attached; "" if it
-// doesn't, or that can't be known.
+// Withheld returns an explanation if the group is attached, but its parent holds back new records from
+// headquarters. It returns "" if the parent does not, or if this member can't know.
 func (n *Node) Withheld() string {
 	told := n.currentRoster()
 	if told.GetCutOff() != nil { // that is reported already
