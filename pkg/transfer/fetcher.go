@@ -291,7 +291,8 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 // Rate returns the bytes received per second, averaged over the last few seconds.
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
-// LinkRate returns the bytes per second at which content last arrived, or 0 if nothing has been measured yet.
+// LinkRate returns the last measured rate of arriving content in bytes per second, or 0 if nothing has been
+// measured yet.
 func (f *Fetcher) LinkRate() int64 { return cmp.Or(f.pacer.linkRate(), f.meter.link()) }
 
 // Progress describes a flight.

@@ -56,9 +56,9 @@ func (e *OlderVersionError) status() error {
 	return st.Err()
 }
 
-// OlderVersionIn finds an OlderVersionError in a text. Only agents that don't know the message
-// transferv1.OlderVersion need it: they send or forward the text of the error, or refuse SHA-512 digests with one
-// of their own, which names no site.
+// OlderVersionIn finds an OlderVersionError in the text of an error. That is needed only for agents that
+// don't know the message transferv1.OlderVersion. They send or forward just the text, or they refuse SHA-512
+// digests with a text of their own that names no site.
 func OlderVersionIn(words string) *OlderVersionError {
 	if m := olderText.FindStringSubmatch(words); m != nil {
 		return &OlderVersionError{strings.TrimPrefix(m[1], "another"), m[2]}

@@ -26,7 +26,7 @@ type SilentError struct {
 
 func (e *SilentError) Error() string { return e.Site + " may have it, and does not answer" }
 
-// Is makes it an ErrUnavailable.
+// Is reports whether the target is ErrUnavailable.
 func (e *SilentError) Is(target error) bool { return target == ErrUnavailable }
 
 // SilentSites returns the sites that did not answer a request for content, including those that a source

@@ -15,10 +15,10 @@ type localError struct{ err error }
 func (e *localError) Error() string { return e.err.Error() }
 func (e *localError) Unwrap() error { return e.err }
 
-// SourcesError describes why each source failed. With errors.Is it matches ErrLater if any source returned
-// that; ErrNotFound, ErrDenied or ErrBadSource if all sources failed for that reason (without any source,
-// ErrNotFound); ErrSize if all sources that have the content state another size; and otherwise
-// ErrUnavailable.
+// SourcesError describes why each source failed. With errors.Is, it matches ErrLater if any source returned
+// that. It matches ErrNotFound, ErrDenied or ErrBadSource if all sources failed for that reason, and
+// ErrNotFound if there was no source. It matches ErrSize if all sources that have the content report another
+// size. Otherwise it matches ErrUnavailable.
 type SourcesError struct {
 	Digest  string
 	Sources []Source
