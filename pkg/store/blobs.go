@@ -86,8 +86,8 @@ func placesOf(b *bolt.Bucket, k key) (places []string) {
 	return places
 }
 
-// AddBlobs records that the own registry has these blobs in repo. This is a hint: it may be outdated or lost,
-// and only the registry can confirm it.
+// AddBlobs records that this site's registry has these blobs in repo. This is a hint: it may be outdated or
+// lost, and only the registry can confirm it.
 func (s *Store) AddBlobs(repo string, digests ...string) error {
 	keys, err := placeKeys(repo, "", digests)
 	if err != nil {
@@ -126,8 +126,8 @@ func (s *Store) RemoveBlob(repo string, digests ...string) error {
 	return s.forget(repo, digests, "")
 }
 
-// ForgetBlobs removes the places of all blobs and manifests, because the registry was wiped, restored or
-// replaced.
+// ForgetBlobs forgets which repositories have which blobs and manifests. Call it when the registry was wiped,
+// restored or replaced.
 func (s *Store) ForgetBlobs() error {
 	err := s.cache.update("cache.blobs.forget", func(tx *bolt.Tx) error {
 		if err := tx.DeleteBucket(bucketBlobs); err != nil {
@@ -142,7 +142,8 @@ func (s *Store) ForgetBlobs() error {
 	return nil
 }
 
-// ForgetDigest removes all places of a blob or manifest, because the registry has lost its content.
+// ForgetDigest forgets which repositories have a blob or manifest. Call it when the registry has lost that
+// content.
 func (s *Store) ForgetDigest(digest string) error {
 	k, err := parseDigest(digest)
 	if err != nil {
@@ -163,7 +164,7 @@ func (s *Store) ForgetDigest(digest string) error {
 	return nil
 }
 
-// BlobRepositories lists, in order, the repositories in which the own registry may have a blob.
+// BlobRepositories lists, in order, the repositories of this site's registry that may have a blob.
 func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	k, err := parseDigest(digest)
 	if err != nil {
@@ -179,14 +180,14 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	return repos, nil
 }
 
-// HasBlob reports whether the own registry is known to have a blob in repo.
+// HasBlob reports whether this site's registry is known to have a blob in repo.
 func (s *Store) HasBlob(repo, digest string) (bool, error) {
 	v, err := s.place(repo, "", digest)
 	return len(v) > 0, err
 }
 
-// BlobSize returns the size of a blob in the own registry. It returns known = false if the blob or its size
-// is not known.
+// BlobSize returns the size of a blob in this site's registry. It returns known = false if the blob or its
+// size is not known.
 func (s *Store) BlobSize(repo, digest string) (size int64, known bool, err error) {
 	v, err := s.place(repo, "", digest)
 	if err != nil || len(v) != 9 {

@@ -22,9 +22,9 @@ type Manifest struct {
 	Content           []byte
 }
 
-// PutManifests stores all the manifests or none, after verifying each digest. It evicts the least recently
-// used ones to make space. A manifest may have MaxManifestBytes, all together Config.ManifestBytes (otherwise
-// ErrTooLarge). This is a cache: a manifest may be gone later.
+// PutManifests verifies the digest of each manifest, and stores all of them or none. It evicts the least
+// recently used manifests to make space. It returns ErrTooLarge if one manifest exceeds MaxManifestBytes, or
+// if all together exceed Config.ManifestBytes. This is a cache: a manifest may be gone later.
 func (s *Store) PutManifests(ms ...Manifest) error {
 	keys := make([]key, len(ms))
 	var total int64

@@ -7,8 +7,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Mark is a fact about a manifest in a repository of the own registry. Like the place of a blob, it is a hint
-// and may be lost.
+// Mark is a fact about a manifest in a repository of this site's registry. Like the entries of AddBlobs, it
+// is a hint and may be lost.
 type Mark string
 
 // The marks. The first release had Listed and Begun, and stored them in the same way.
