@@ -6,8 +6,9 @@ import (
 )
 
 // DeleteBlob deletes a blob from a repository, so that it can be pushed again. Deleting a missing blob
-// succeeds. It is meant for blobs with wrong bytes only. ErrUnsupported: the registry doesn't support it, or
-// it is a Harbor, whose database would still list the blob: there the storage must be repaired.
+// succeeds. Use it only for damaged blobs. It returns ErrUnsupported if the registry can't delete blobs. It
+// also does so for Harbor, whose database would still list the blob. There the operator must repair the
+// storage.
 func (c *Client) DeleteBlob(ctx context.Context, repo, digest string) error {
 	if err := checkDigest(repo, digest); err != nil {
 		return err

@@ -25,12 +25,12 @@ func placeholder(repo, tag string) Manifest {
 	return Manifest{MediaType: MediaTypeOCIIndex, Digest: DigestOf(content), Content: content}
 }
 
-// IsPlaceholder reports whether a digest is that of a tag's placeholder or, without a tag, of the manifest
-// that checks deletion.
+// IsPlaceholder reports whether a digest is that of a tag's placeholder. If the tag is empty, it reports
+// whether the digest is that of the manifest with which the client tests deletion.
 func IsPlaceholder(repo, tag, digest string) bool { return digest == placeholder(repo, tag).Digest }
 
-// DeleteTag deletes a tag, but not the manifest and its other tags. ErrUnsupported: the registry can't do
-// that, or has deletion disabled.
+// DeleteTag deletes a tag, but not the manifest and its other tags. It returns ErrUnsupported if the registry
+// can't do that, or has deletion disabled.
 func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	if err := checkReference(repo, tag); err != nil {
 		return err

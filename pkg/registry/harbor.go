@@ -18,8 +18,9 @@ const harborAPI = "/api/v2.0"
 // harborProjectName is the format of project names in Harbor 2.
 var harborProjectName = regexp.MustCompile(`^[a-z0-9]+(?:[._-][a-z0-9]+)*$`)
 
-// EnsureRepository creates what a push into repo needs: in Harbor its project, as Config.NewProject says. In other
-// registries it does nothing. What was found to exist is not checked again until a push fails.
+// EnsureRepository creates the Harbor project that a push into repo needs, with the settings of
+// Config.NewProject. In other registries it does nothing. A project that was found is not checked again until
+// a push fails.
 func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
@@ -77,8 +78,8 @@ type Quota struct {
 	Limit int64
 }
 
-// Quota returns the quota of a repository's project. ErrUnsupported: the registry has no quotas. ErrNotFound:
-// the project doesn't exist yet. ErrDenied: these credentials may not read it.
+// Quota returns the quota of a repository's project. It returns ErrUnsupported if the registry has no quotas,
+// ErrNotFound if the project doesn't exist yet, and ErrDenied if the account may not read the quota.
 func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	if err := checkRepository(repo); err != nil {
 		return Quota{}, err

@@ -2,8 +2,8 @@ package registry
 
 import "net/http"
 
-// HarborAPI returns a transport for requests to Harbor's own API with the credentials of this client. While they
-// are refused, it sends none.
+// HarborAPI returns a transport for requests to Harbor's own API, with the credentials of this client. While
+// Harbor refuses these credentials, the transport does not send them.
 func (c *Client) HarborAPI() http.RoundTripper { return harborTransport{c} }
 
 type harborTransport struct{ c *Client }

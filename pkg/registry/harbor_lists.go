@@ -15,10 +15,10 @@ import (
 // Harbor's database. So it shows every push, tag and deletion, whoever made it, but not whether the storage
 // beneath still has the content.
 
-// RepositoryStates returns a text for each repository of a Harbor. It differs after each change of a tag or
-// an artifact in that repository, signatures included; also after pulls, which Harbor counts there. It is
-// only to be compared with an earlier one, so clocks don't matter. A repository that moves between two pages
-// may be left out.
+// RepositoryStates returns an opaque text for each repository of a Harbor. The text changes whenever a tag or
+// an artifact in that repository changes, including signatures. It also changes after a pull, because Harbor
+// counts pulls. Callers only compare it with an earlier text, so clocks don't matter. A repository that moves
+// between two pages of the list may be missing.
 //
 // ErrUnsupported means that this registry does not show all changes in its list.
 func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error) {

@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
-// Identity is what a registry says of itself to everybody.
+// Identity is what a registry reveals about itself without a login.
 type Identity struct {
 	// Type is TypeHarbor or TypeOCI.
 	Type string

@@ -71,8 +71,8 @@ func looksLikeHost(part string) bool {
 	return part == "localhost" || strings.ContainsAny(part, ":[")
 }
 
-// MayBeHost reports whether a repository begins with what may be meant as a registry's host: a part with a
-// dot, followed by others.
+// MayBeHost reports whether the first part of a repository could be a registry's host: it contains a dot, and
+// more parts follow.
 func MayBeHost(repository string) bool {
 	first, _, nested := strings.Cut(repository, "/")
 	return nested && strings.Contains(first, ".")

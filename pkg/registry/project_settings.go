@@ -19,7 +19,7 @@ var projectMetadata = []string{
 
 var metadataValue = regexp.MustCompile(`^[a-z]{1,16}$`)
 
-// ProjectSettings are how a project of Harbor is set up.
+// ProjectSettings are the settings of a Harbor project.
 type ProjectSettings struct {
 	// Metadata has settings by their names in Harbor's API. A project is private unless public is "true".
 	Metadata map[string]string
@@ -27,8 +27,8 @@ type ProjectSettings struct {
 	StorageLimit int64
 }
 
-// ProjectSettings returns the settings of a repository's project. ErrUnsupported: the registry has no projects.
-// ErrNotFound: it has no such project, or that is a proxy cache.
+// ProjectSettings returns the settings of a repository's project. It returns ErrUnsupported if the registry
+// has no projects, and ErrNotFound if the project does not exist or is a proxy cache.
 func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSettings, error) {
 	var out ProjectSettings
 	if err := checkRepository(repo); err != nil {

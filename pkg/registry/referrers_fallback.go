@@ -19,7 +19,7 @@ type referrerIndex struct {
 	entries []referrerEntry
 }
 
-// ErrNoList: the fallback tag of a manifest has something other than a list of referrers.
+// ErrNoList means that the fallback tag of a manifest has something other than a list of referrers.
 var ErrNoList = fmt.Errorf("not a list of referrers: %w", ErrInvalid)
 
 // errSubject: a registry returns the manifest itself for its fallback tag, as GitLab's does.

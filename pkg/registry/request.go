@@ -135,8 +135,8 @@ func (c *Client) send(ctx context.Context, in call) (*http.Response, error) {
 
 type cleanupKey struct{}
 
-// ForCleanup returns a context for requests that Config.MayWrite is not asked about. With it, an agent removes its own
-// tags from a repository that it may no longer change.
+// ForCleanup returns a context whose requests skip the check of Config.MayWrite. An agent uses it to remove
+// its own tags from a repository that it may no longer change.
 func ForCleanup(ctx context.Context) context.Context {
 	return context.WithValue(ctx, cleanupKey{}, true)
 }

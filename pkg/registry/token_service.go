@@ -10,8 +10,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
-// TokenServiceError: a registry names a token service at another private address than its own. The
-// credentials are sent there only if Config.TokenService names it.
+// TokenServiceError means that a registry names a token service at a private address other than its own. The
+// client sends its credentials there only if Config.TokenService names that address.
 type TokenServiceError struct {
 	// Service is the value for Config.TokenService.
 	Service string

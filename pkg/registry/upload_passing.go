@@ -7,9 +7,9 @@ import (
 	"net/http"
 )
 
-// PassingSource is a BlobSource whose bytes can't all be available at once: what the registry has received
-// frees the space for what follows. Reading it again means fetching it again, so an upload session is kept if
-// another push may continue it, even one of a later process.
+// PassingSource is a BlobSource that can't hold the whole blob at once. It frees the bytes that the registry
+// has received, to make space for the next ones. Reading them again would mean fetching them again. So the
+// client keeps the upload session if another push may continue it, even a push by a later process.
 type PassingSource interface {
 	BlobSource
 	// Room is how many bytes can certainly be available at once.

@@ -15,7 +15,8 @@ const (
 	maxActor     = 128
 )
 
-// ErrEvent: an event of a webhook names something invalid. The other events are valid. It wraps ErrInvalid.
+// ErrEvent means that an event of a webhook has an invalid name. The other events are valid. It wraps
+// ErrInvalid.
 var ErrEvent = fmt.Errorf("%w event", ErrInvalid)
 
 // Actions of an Event.
