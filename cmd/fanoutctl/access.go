@@ -97,7 +97,7 @@ machine may always do everything there, through its socket.`,
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the roles, or - for stdin (required)")
 	cmd.Flags().BoolVar(&req.Force, "force", false, "apply the file even if you lose the role admin, or no roles are left")
-	_ = cmd.MarkFlagRequired("file")
+	require(cmd, "file")
 	return cmd
 }
 

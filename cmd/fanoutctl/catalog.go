@@ -120,7 +120,7 @@ the command reports which part it is and requires --yes.`,
 	}
 	cmd.Flags().StringVar(&from, "from", "", "address of the agent that has the catalog: HOST:PORT or unix:PATH (required)")
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore the catalog even if the group has only a part of it")
-	_ = cmd.MarkFlagRequired("from") // the flag exists
+	require(cmd, "from")
 	return cmd
 }
 

@@ -69,6 +69,6 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 		},
 	}
 	cmd.Flags().StringVar(&keep, "keep", "", "digest that the tag should have (required)")
-	_ = cmd.MarkFlagRequired("keep")
+	require(cmd, "keep")
 	return cmd
 }

@@ -87,7 +87,7 @@ still promote with a plan of their own.`,
 		},
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the plan, or - for stdin (required)")
-	_ = cmd.MarkFlagRequired("file")
+	require(cmd, "file")
 	return cmd
 }
 

@@ -94,7 +94,7 @@ repository can match it or because earlier policies match all its repositories.`
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the policies, or - for stdin (required)")
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all policies that are not in the file")
-	_ = cmd.MarkFlagRequired("file")
+	require(cmd, "file")
 	return cmd
 }
 
@@ -145,8 +145,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 	}
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason for the freeze (required)")
 	cmd.Flags().StringVar(&until, "until", "", "end of the freeze: an RFC 3339 time or a duration (required)")
-	_ = cmd.MarkFlagRequired("reason")
-	_ = cmd.MarkFlagRequired("until")
+	require(cmd, "reason", "until")
 	return cmd
 }
 

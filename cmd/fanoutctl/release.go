@@ -35,7 +35,7 @@ groups. Keep it in git, so that each release is reviewed. docs/rollouts.md descr
 // releaseFileFlag adds the flag for the release file.
 func releaseFileFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "file with the release, or - for stdin (required)")
-	_ = cmd.MarkFlagRequired("file")
+	require(cmd, "file")
 }
 
 const againHelp = "release the file again, although it was released before"
