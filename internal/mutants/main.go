@@ -77,8 +77,8 @@ var mutants = []mutant{
 	{
 		guarantee: "bytes cross a link once: let every member fetch",
 		file:      "pkg/agent/internal/source/neighbors.go",
-		old:       "if !roster.IsCarrier || f.Config.Headquarters() {",
-		broken:    "if f.Config.Headquarters() {",
+		old:       "if !roster.IsCarrier || n.Config.Headquarters() {",
+		broken:    "if n.Config.Headquarters() {",
 		pkg:       "./integration", test: "TestFollowersTakeNothingFromTheParent",
 		says: "bytes crossed the link for two layers of",
 	},
