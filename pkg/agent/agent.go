@@ -99,6 +99,8 @@ type Agent struct {
 	Registry *registry.Client   // nil at a witness
 	Embedded *registry.Embedded // nil unless the registry is embedded
 
+	released
+
 	// From the configuration and the data directory: see load.
 	opts          Options
 	env           *env.Env

@@ -112,9 +112,7 @@ func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, s
 	}
 	a.putResources(h)
 	a.publisher.ReportWebhooks(h)
-	for _, r := range a.Config.Registry.Names.List() {
-		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
-	}
+	a.addNames(h)
 	h.Faults = a.faultTexts()
 	for _, p := range pending {
 		h.BytesLeft += p.GetBytesLeft()
@@ -133,6 +131,13 @@ func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, s
 		a.setProgress(h, pending)
 	}
 	return h
+}
+
+// addNames adds registry.names to a report.
+func (a *Agent) addNames(h *treev1.SiteHealth) {
+	for _, r := range a.Config.Registry.Names.List() {
+		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
+	}
 }
 
 // setSiteProblem sets the state if something is wrong with the site as a whole.

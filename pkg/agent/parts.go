@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"cmp"
+	"errors"
 	"fmt"
 
 	"golang.org/x/time/rate"
@@ -48,14 +48,15 @@ func (a *Agent) build() error {
 		a.explainer.ConfigFile = file.String()
 	}
 	a.Events = events.New(a.Config.Site, a.explainer.Summarize)
-	if err := cmp.Or(a.claimNames(), a.buildSources(neighbors), a.buildHistory()); err != nil {
+	if err := errors.Join(a.claimNames(), a.buildSources(neighbors), a.buildHistory()); err != nil {
 		return err
 	}
 	if err := a.buildActions(underway, promotions); err != nil {
 		return err
 	}
 	a.buildKeeper()
-	return cmp.Or(a.buildRollouts(promotions), a.buildAdmin(), a.registerMeasures())
+	a.setReleased()
+	return errors.Join(a.buildRollouts(promotions), a.buildAdmin(), a.registerMeasures())
 }
 
 func (a *Agent) spans() spans.Tracer {

@@ -57,8 +57,8 @@ func MarkerTag(site string) string {
 // MarkerKey is the key in the store of the Counts.
 const MarkerKey = "marker"
 
-// markerKey returns the key for this registry. A marker under another name in the registry is another one.
-func (h *History) markerKey() string {
+// MarkerKeyHere returns the key for this registry. A marker under another name in the registry is another one.
+func (h *History) MarkerKeyHere() string {
 	if name := h.Store.Name(registry.MarkerRepository); name != registry.MarkerRepository {
 		return MarkerKey + " " + name
 	}
@@ -102,7 +102,7 @@ func (h *History) Intact(ctx context.Context) (bool, error) {
 
 // readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
 func (h *History) readMarker(ctx context.Context) (known Counts, shown uint64, err error) {
-	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return known, 0, err
 	}
 	shown, err = h.shownMarker(ctx, known)
@@ -122,7 +122,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	case shown >= known.Intended:
 		// The put before a crash has happened, or this site's data are from a backup. It continues from
 		// there.
-		return false, h.Store.WriteValue(h.markerKey(), Counts{Confirmed: shown, Intended: shown})
+		return false, h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: shown})
 	}
 	what := fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
 	if shown == 0 {
@@ -139,7 +139,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	h.Logger.Warn("the registry has lost images", "reason", what)
 	h.Refs.Written.Set()
 	h.Stale.Set()
-	return true, h.Store.WriteValue(h.markerKey(), Counts{Confirmed: shown, Intended: known.Intended})
+	return true, h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: known.Intended})
 }
 
 // shownMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
@@ -179,7 +179,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 		return
 	}
 	var known Counts
-	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
 	warned, delay := false, markerDelay
@@ -223,16 +223,16 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 	var known Counts
-	if err := h.Store.ReadValue(h.markerKey(), &known); err != nil {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return err
 	}
 	next := Counts{Confirmed: known.Confirmed, Intended: max(known.Confirmed, known.Intended) + 1}
-	if err := h.Store.WriteValue(h.markerKey(), next); err != nil {
+	if err := h.Store.WriteValue(h.MarkerKeyHere(), next); err != nil {
 		return err
 	}
 	marker := markerManifest(next.Intended)
 	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
-	return h.Store.WriteValue(h.markerKey(), Counts{Confirmed: next.Intended, Intended: next.Intended})
+	return h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: next.Intended, Intended: next.Intended})
 }

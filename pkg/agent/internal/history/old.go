@@ -48,7 +48,7 @@ func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 		return err
 	}
 	var marker Counts
-	if err := h.Store.ReadValue(h.markerKey(), &marker); err != nil {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &marker); err != nil {
 		return err
 	}
 	return h.Refs.OldGone(ref, marker.Confirmed > 0)

@@ -96,17 +96,21 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	}
 }
 
-// queueSince queues the refs whose records are newer than a revision. If the group keeps only the newest tags, it
-// also handles all other refs of their repositories: a newer tag replaces an older one, and a deleted one lets an
-// older one in.
+// queueSince queues the refs whose records are newer than a revision.
 func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) {
 	changed := map[string]bool{}
 	for rec := range snap.Since(revision) {
 		if snap.EpochOf(rec) != "" { // else it is not complete yet, or about to be replaced
-			f.queueRecord(snap, rec)
+			f.QueueRecord(snap, rec)
 			changed[rec.GetRepository()] = true
 		}
 	}
+	f.QueueKept(snap, changed)
+}
+
+// QueueKept handles all refs of the repositories in which something changed, if the group keeps only the newest
+// tags. A newer tag replaces an older one, and a deleted one lets an older one in.
+func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 	if snap.Keep() == 0 {
 		return
 	}
@@ -119,14 +123,14 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) {
 				f.Refs.Unkeep(ref)
 			}
 			if snap.EpochOf(rec) != "" {
-				f.queueRecord(snap, rec)
+				f.QueueRecord(snap, rec)
 			}
 		}
 	}
 }
 
-// queueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
-func (f *Follower) queueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
+// QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
+func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
 	f.Refs.See(raw)
 	if !catalog.Tombstone(raw) {
 		f.Names.Claim(raw.GetRepository())

@@ -1,0 +1,289 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// In version 0.2.0, Agent embedded an internal type, and so exported its methods and fields. They remain for
+// programs that use them. Each forwards to the part that has the job now. The agent itself uses none of them.
+
+// released has the deprecated fields of Agent.
+type released struct {
+	Address, ConfigFile         string
+	Wants                       registry.PlatformSelector
+	Explainer                   *causes.Explainer
+	Missing                     *causes.Missing
+	RegistryChanged, OldChanged work.Nudge
+}
+
+func (a *Agent) setReleased() {
+	x := a.explainer
+	a.released = released{x.Address, x.ConfigFile, a.desired.Platforms, x, x.Missing, a.refs.Written, a.refs.OldChanged}
+}
+
+// Deprecated: AccessOpenSince is internal to the agent.
+func (a *Agent) AccessOpenSince() time.Time { return a.member.AccessOpenSince(a.Identity) }
+
+// Deprecated: AddNames is internal to the agent.
+func (a *Agent) AddNames(h *treev1.SiteHealth) { a.addNames(h) }
+
+// Deprecated: CallerError is internal to the agent.
+func (a *Agent) CallerError(ctx context.Context, ref catalog.Ref, err error) error {
+	return a.Explainer.CallerError(ctx, ref, err)
+}
+
+// Deprecated: CatalogName is internal to the agent.
+func (a *Agent) CatalogName(name string) (string, bool) { return a.Names.CatalogName(name) }
+
+// Deprecated: Change is internal to the agent.
+func (a *Agent) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
+	return a.member.Change(ctx, actor, c)
+}
+
+// Deprecated: ChangeOrReason is internal to the agent.
+func (a *Agent) ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error) {
+	return a.member.ChangeOrReason(ctx, actor, changes...)
+}
+
+// Deprecated: DifferentSetting is internal to the agent.
+func (a *Agent) DifferentSetting() string { return setup.DifferentSetting(a.Config, a.desired) }
+
+// Deprecated: EndSpan is internal to the agent.
+func (a *Agent) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
+	a.spans().EndSpan(ctx, span, ref, err)
+}
+
+// Deprecated: Explain is internal to the agent.
+func (a *Agent) Explain(ref catalog.Ref, err error) *treev1.Trouble {
+	return a.Explainer.Explain(ref, err)
+}
+
+// Deprecated: ExplainDrift is internal to the agent.
+func (a *Agent) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
+	return a.Explainer.ExplainDrift(ref, shown)
+}
+
+// Deprecated: ExplainWithError is internal to the agent.
+func (a *Agent) ExplainWithError(err error) *treev1.Trouble { return a.Explainer.ExplainWithError(err) }
+
+// Deprecated: FixFor is internal to the agent.
+func (a *Agent) FixFor(cause string, ref catalog.Ref) string { return a.Explainer.FixFor(cause, ref) }
+
+// Deprecated: Frozen is internal to the agent.
+func (a *Agent) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
+	return a.desired.Frozen(rec)
+}
+
+// Deprecated: HarborSetup is internal to the agent.
+func (a *Agent) HarborSetup(write bool) string { return a.Explainer.HarborSetup(write) }
+
+// Deprecated: HasCatalog is internal to the agent.
+func (a *Agent) HasCatalog() bool { return a.member.HasCatalog() }
+
+// Deprecated: HasHold is internal to the agent.
+func (a *Agent) HasHold(repo, digest string) (bool, error) { return a.registry.HasHold(repo, digest) }
+
+// Deprecated: HasPlatforms is internal to the agent.
+func (a *Agent) HasPlatforms(rec *catalogv1.Record, st store.RefState) bool {
+	return refs.Stored{RefState: st}.HasPlatforms(rec, a.Wants)
+}
+
+// Deprecated: Hold is internal to the agent.
+func (a *Agent) Hold(ctx context.Context, repo, digest string) error {
+	return a.registry.Hold(ctx, repo, digest)
+}
+
+// Deprecated: KeptAt is internal to the agent.
+func (a *Agent) KeptAt(group string, ref catalog.Ref) bool { return a.desired.KeptAt(group, ref) }
+
+// Deprecated: LinkTrace is internal to the agent.
+func (a *Agent) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
+	a.spans().LinkTrace(ctx, ref, rec)
+}
+
+// Deprecated: LoadNames is internal to the agent.
+func (a *Agent) LoadNames() error { return a.claimNames() }
+
+// Deprecated: LoadRegistryOpen is internal to the agent.
+func (a *Agent) LoadRegistryOpen() (err error) {
+	a.RegistryOpenSince, err = setup.RegistryOpenSince(a.Config, a.Store)
+	return err
+}
+
+// Deprecated: LogSigningKeys is internal to the agent.
+func (a *Agent) LogSigningKeys(signer *trust.Signer, d *trust.Document) {
+	setup.LogSigningKeys(a.Calls, a.Config, signer, d)
+}
+
+// Deprecated: MarkDelivered is internal to the agent.
+func (a *Agent) MarkDelivered(ref catalog.Ref, rec *catalogv1.Record, since time.Time) error {
+	return a.refs.Delivered(rec, since)
+}
+
+// Deprecated: MarkDone is internal to the agent.
+func (a *Agent) MarkDone(ref catalog.Ref, revision uint64) { a.refs.Done(ref, revision) }
+
+// Deprecated: MarkReturned is internal to the agent.
+func (a *Agent) MarkReturned(ref catalog.Ref, rec *catalogv1.Record, since time.Time) error {
+	return a.refs.Returned(rec, since)
+}
+
+// Deprecated: MarkTrimmed is internal to the agent.
+func (a *Agent) MarkTrimmed(ref catalog.Ref, rec *catalogv1.Record, gone bool) error {
+	if gone {
+		return a.refs.Trimmed(ref, rec.GetRevision())
+	}
+	a.refs.Dismiss(ref, rec.GetRevision())
+	return nil
+}
+
+// Deprecated: MarkWatched is internal to the agent.
+func (a *Agent) MarkWatched(ref catalog.Ref, revision uint64) { a.refs.Dismiss(ref, revision) }
+
+// Deprecated: MarkerKeyHere is internal to the agent.
+func (a *Agent) MarkerKeyHere() string { return a.history.MarkerKeyHere() }
+
+// Deprecated: MayWrite is internal to the agent.
+func (a *Agent) MayWrite(repository string) (done func(), ok bool) {
+	return a.desired.MayWrite(repository)
+}
+
+// Deprecated: MissingCause is internal to the agent.
+func (a *Agent) MissingCause() string { return a.Explainer.MissingCause() }
+
+// Deprecated: MustCreate is internal to the agent.
+func (a *Agent) MustCreate(err error) bool { return a.Explainer.MustCreate(err) }
+
+// Deprecated: NameHere is internal to the agent.
+func (a *Agent) NameHere(repo string) (string, error) { return a.Names.NameHere(repo) }
+
+// Deprecated: NeedsRestart is internal to the agent.
+func (a *Agent) NeedsRestart(cfg *config.Config) bool { return setup.NeedsRestart(a.Config, cfg) }
+
+// Deprecated: NoteMissing is internal to the agent.
+func (a *Agent) NoteMissing(repo string, err error) { a.Explainer.NoteMissing(repo, err) }
+
+// Deprecated: NoteSubject is internal to the agent.
+func (a *Agent) NoteSubject(repo, subject string) { a.registry.NoteSubject(repo, subject) }
+
+// Deprecated: Observe is internal to the agent.
+func (a *Agent) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
+	return a.registry.Observe(ctx, ref)
+}
+
+// Deprecated: OtherHistory is internal to the agent.
+func (a *Agent) OtherHistory(g *treev1.GroupHealth) bool { return a.member.OtherHistory(g) }
+
+// Deprecated: PastFreezes is internal to the agent.
+func (a *Agent) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
+	return a.desired.PastFreezes(rec, ours)
+}
+
+// Deprecated: Project is internal to the agent.
+func (a *Agent) Project(raw *catalogv1.Record) *catalogv1.Record { return a.desired.Project(raw) }
+
+// Deprecated: ProjectHere is internal to the agent.
+func (a *Agent) ProjectHere(repo string) string { return a.Explainer.ProjectHere(repo) }
+
+// Deprecated: PutHold is internal to the agent.
+func (a *Agent) PutHold(ctx context.Context, repo, digest string, m registry.Manifest) error {
+	return a.registry.PutHold(ctx, repo, digest, m)
+}
+
+// Deprecated: QueueKept is internal to the agent.
+func (a *Agent) QueueKept(snap *catalog.Snapshot, repositories map[string]bool) {
+	a.follower.QueueKept(snap, repositories)
+}
+
+// Deprecated: QueueRecord is internal to the agent.
+func (a *Agent) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
+	a.follower.QueueRecord(snap, raw)
+}
+
+// Deprecated: ReadValue is internal to the agent.
+func (a *Agent) ReadValue(key string, v any) error { return a.Store.ReadValue(key, v) }
+
+// Deprecated: Record is internal to the agent.
+func (a *Agent) Record(ref catalog.Ref) (raw, rec *catalogv1.Record) { return a.desired.Record(ref) }
+
+// Deprecated: RemovedReason is internal to the agent.
+func (a *Agent) RemovedReason() string { return a.member.RemovedReason() }
+
+// Deprecated: ReportDifference is internal to the agent.
+func (a *Agent) ReportDifference(ref catalog.Ref, rec *catalogv1.Record, ours, state, reason string, why *treev1.Trouble) {
+	a.refs.Leave(ref, rec.GetRevision(), refs.Difference{State: state, Shows: ours, Reason: reason, Cause: why})
+}
+
+// Deprecated: ReportError is internal to the agent.
+func (a *Agent) ReportError(reason, ref, begin string, err error) {
+	a.Events.ReportError(reason, ref, begin, err)
+}
+
+// Deprecated: Shadow is internal to the agent.
+func (a *Agent) Shadow() *treev1.Shadow { return a.desired.Shadow() }
+
+// Deprecated: Shadows is internal to the agent.
+func (a *Agent) Shadows(repository string) bool { return a.desired.Shadows(repository) }
+
+// Deprecated: SharesWith is internal to the agent.
+func (a *Agent) SharesWith(site string) bool { return a.desired.SharesWith(site) }
+
+// Deprecated: Storage is internal to the agent.
+func (a *Agent) Storage(site string) string { return a.desired.Storage(site) }
+
+// Deprecated: SubjectNames is internal to the agent.
+func (a *Agent) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
+	return a.registry.SubjectNames(repo, manifests)
+}
+
+// Deprecated: Summarize is internal to the agent.
+func (a *Agent) Summarize(err error) string { return a.Explainer.Summarize(err) }
+
+// Deprecated: TakenOver is internal to the agent.
+func (a *Agent) TakenOver() string { return a.desired.Takeovers() }
+
+// Deprecated: Tenant is internal to the agent.
+func (a *Agent) Tenant(repo string) string { return a.Names.Tenant(repo) }
+
+// Deprecated: ToCreate is internal to the agent.
+func (a *Agent) ToCreate(cause, repo string, most int) string {
+	return a.Explainer.ToCreate(cause, repo, most)
+}
+
+// Deprecated: TracePublish is internal to the agent.
+func (a *Agent) TracePublish(ctx context.Context, name string, ref catalog.Ref, link, actor string,
+	do func(context.Context) (*catalogv1.Record, error),
+) (*catalogv1.Record, error) {
+	return a.spans().TracePublish(ctx, name, ref, link, actor, do)
+}
+
+// Deprecated: Trim is internal to the agent.
+func (a *Agent) Trim(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
+	return a.deliverer.Trim(ctx, rec)
+}
+
+// Deprecated: WaitForCatalog is internal to the agent.
+func (a *Agent) WaitForCatalog(ctx context.Context) bool { return a.member.WaitForCatalog(ctx) }
+
+// Deprecated: WaitForLevel is internal to the agent.
+func (a *Agent) WaitForLevel(ctx context.Context, level uint32) bool {
+	return a.member.WaitForLevel(ctx, level)
+}
+
+// Deprecated: WriteValue is internal to the agent.
+func (a *Agent) WriteValue(key string, v any) error { return a.Store.WriteValue(key, v) }
