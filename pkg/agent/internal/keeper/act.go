@@ -36,15 +36,13 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why work.Cau
 // decideAndAct takes the next step for a ref.
 func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 	d, err := k.decide(ctx, f)
+	if d.Withdraw { // also if a question failed, since the tag is back in any case
+		err = cmp.Or(k.Publisher.WithdrawDeletion(ctx, f.ref), err)
+	}
 	if err != nil {
 		return err
 	}
 	k.Refs.SetDisputed(f.ref, f.ours, d.Disputed)
-	if d.Withdraw {
-		if err := k.Publisher.WithdrawDeletion(ctx, f.ref); err != nil {
-			return err
-		}
-	}
 	switch d.Next {
 	case reconcile.Republish:
 		return k.republish(ctx, f)
