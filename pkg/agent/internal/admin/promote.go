@@ -107,7 +107,7 @@ func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 	return guard.Allow(ctx, rollout.Action(access.Publish, items))
 }
 
-// Planner returns what finds out what a promotion would do.
+// Planner returns the promotion planner.
 func (s *Server) Planner() *promotion.Planner {
 	p := s.Parts
 	return &promotion.Planner{Config: p.Config, Node: p.Node, Desired: p.Desired, Faults: p.Faults, Registry: p.Registry,

@@ -46,7 +46,7 @@ func (g *Guard) begin(ctx context.Context, method string, m access.Method, c Cal
 	switch {
 	case g.Way == Tunnel: // it has no addresses
 		entry.From = grouppath.Parent(g.Group)
-	case g.Way == Socket && entry.From != "": // see local.SocketUsers
+	case g.Way == Socket && entry.From != "": // see setup.SocketUsers
 		entry.From = "socket of " + entry.From
 	case entry.From == "":
 		entry.From = "socket"

@@ -17,8 +17,8 @@ import (
 const (
 	// maxCounted bounds the states of refs at sites that one list of images counts. The newest images come first.
 	maxCounted = 200_000
-	// countedAtOnce is for how many images the sites are counted at a time.
-	countedAtOnce = 100
+	// countBatch is the number of images per request.
+	countBatch = 100
 )
 
 // Newest returns records, the newest first.
@@ -44,7 +44,7 @@ func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record)
 	})
 	images := make([]*adminv1.ImagesResponse, 0, len(list))
 	left := maxCounted
-	for part := range slices.Chunk(list, countedAtOnce) {
+	for part := range slices.Chunk(list, countBatch) {
 		counts := o.count(part, &left)
 		for i, raw := range part {
 			rec := o.Desired.Project(raw)

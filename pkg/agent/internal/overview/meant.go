@@ -305,7 +305,7 @@ func (n meaning) lacked(text, at string) string {
 		_, signature := registry.IsCosignTag(rec.GetTag())
 		return signature || rec.GetDeleted()
 	})
-	for part := range slices.Chunk(list, countedAtOnce) {
+	for part := range slices.Chunk(list, countBatch) {
 		refs := make([]catalog.Ref, len(part))
 		for i, rec := range part {
 			refs[i] = catalog.RefOf(rec)

@@ -38,8 +38,8 @@ const (
 	Unpublished = "unpublished"
 )
 
-// IsLeft reports whether a state means that the tag is left as it is on purpose.
-func IsLeft(state string) bool { return state == Held || state == Drifted || state == Accepted }
+// isLeft reports whether a state means that the tag is left as it is on purpose.
+func isLeft(state string) bool { return state == Held || state == Drifted || state == Accepted }
 
 // report replaces the report of a ref by a changed copy. A synced ref starts as Waiting.
 func (t *Table) report(ref catalog.Ref, change func(*treev1.PendingRef)) {
@@ -72,7 +72,7 @@ func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*tr
 // was left as it is for an earlier record, that is decided again for this one.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.report(ref, func(p *treev1.PendingRef) {
-		if IsLeft(p.State) && p.Revision < revision {
+		if isLeft(p.State) && p.Revision < revision {
 			p.State, p.Reason, p.Trouble = Waiting, "", nil // the content of the new record may not be here
 		}
 		p.Revision = revision

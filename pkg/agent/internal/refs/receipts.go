@@ -69,8 +69,8 @@ func BySize(sent map[string]int64) []string {
 	})
 }
 
-// laterReceipt returns the receipt to keep for a digest: the later one, unless it has fewer bytes, as when only a signature was added,
-// or none: then the site had the image already, and only its record has changed.
+// laterReceipt returns the receipt to keep for a digest. That is the later one, unless it has fewer bytes, as when
+// only a signature was added, or none: then the site had the image already, and only its record has changed.
 func laterReceipt(old, later *store.Receipt, digest string) *store.Receipt {
 	if old == nil || old.Digest != digest || later != nil && later.Bytes > 0 && later.Bytes >= old.Bytes {
 		return later

@@ -1,5 +1,5 @@
 // Package refs is the only owner of what a site knows about each ref. Other parts read it, and change it through
-// the transitions of a Table. DESIGN.md shows the states.
+// the transitions of a Table. pkg/agent/DESIGN.md shows the states.
 //
 // An entry has a stored part and a part in memory. The stored part says what this site did last with the tag
 // (stored.go, old.go). The part in memory says what is still to do (progress.go, unpublished.go), and has notes

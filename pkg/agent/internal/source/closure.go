@@ -123,11 +123,11 @@ func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
 	if err != nil {
 		return 0
 	}
-	return ClosureBytes(c)
+	return closureBytes(c)
 }
 
-// ClosureBytes returns the bytes of the manifests and blobs of a closure.
-func ClosureBytes(c registry.Closure) int64 {
+// closureBytes returns the bytes of the manifests and blobs of a closure.
+func closureBytes(c registry.Closure) int64 {
 	size := c.ManifestBytes
 	for _, b := range c.Blobs {
 		size += b.GetSize()
@@ -171,5 +171,5 @@ func (l *Local) ContentSize(ctx context.Context, repo string, root *catalogv1.De
 	for _, b := range c.Blobs {
 		largest = max(largest, b.GetSize())
 	}
-	return ClosureBytes(c), largest
+	return closureBytes(c), largest
 }
