@@ -18,7 +18,8 @@ import (
 // spoken are the sources of sentences that reach the page.
 var spoken = []string{
 	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
-	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_supersede.go",
+	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
+	"catalog/rollout_explain.go", "catalog/rules_level0.go",
 	"reconcile/merge.go", "tree/group_health.go",
 	"agent/health.go", "agent/internal/desired/record.go", "agent/internal/overview/unpublished.go",
 	"agent/internal/overview/where.go", "agent/internal/publish/unpublished.go", "agent/internal/refs/unpublished.go",
@@ -57,6 +58,7 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 	"rolled back", "%s, but %s", "%s, and %s", "at %s", "by %s", "in %s", "since %s", "since %s (%s)", "until %s", "%s, again in %s", "%s, and again now",
 	"rollout %s by %s", "except for images that were rolled back", "asked at %s; %s %s", "why %s",
 	"no %s %s is known here", "or use another of its sites: %s", "%s is not allowed to %s %s: this needs the role %s; 'fanoutctl access list' shows who has it",
+	"for %s", "past %s", "%s: resume to go on without it, or roll back",
 	"in group %s", "for repository %s", "for all repositories", "%s%s is at revision %s", "status %s %s",
 	"the answer has warnings or is partial: a store may be down%s",
 	"%s", "(if %s is the host of a registry, leave it out: %s:%s)", "the query returned no value%s", "the query returned no value for the baseline%s", "if that means 0, end it with: or vector(0)", "remote error", "the root changed", "the parent is behind this group", "the server's certificate is not trusted", "the server rejected the TLS handshake"}

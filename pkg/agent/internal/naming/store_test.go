@@ -8,8 +8,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// TestSiteStore: the stored state of a tag belongs to its name in the registry. After a change of
-// registry.names it is not used, and after the change back it is valid again.
+// TestSiteStore: what is stored of a repository belongs to its name in the registry. Package refs tests the same
+// for the state of a tag.
 func TestSiteStore(t *testing.T) {
 	t.Parallel()
 	under, err := store.Open(store.Config{Dir: t.TempDir()})
@@ -22,17 +22,6 @@ func TestSiteStore(t *testing.T) {
 	}
 	plain, mapped := with(), with(config.Rename{Match: "a/**", As: "m/**"})
 	digest := registry.DigestOf([]byte("x"))
-	for _, s := range []Store{plain, mapped} {
-		if _, known, err := s.RefState("a/b:1"); known || err != nil {
-			t.Errorf("the state of another name is used: %v", err)
-		}
-		if err := s.PutRefState("a/b:1", store.RefState{Base: digest}); err != nil {
-			t.Fatal(err)
-		}
-		if st, known, err := s.RefState("a/b:1"); !known || st.Base != digest || err != nil {
-			t.Errorf("got %+v, %t, %v", st, known, err)
-		}
-	}
 	if err := mapped.AddBlobs("a/b", digest); err != nil {
 		t.Fatal(err)
 	}
