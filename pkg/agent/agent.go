@@ -268,7 +268,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { a.reportHealth(gctx); return nil })
 	g.Go(func() error { a.follower.FollowRoster(gctx); return nil })
 	g.Go(func() error { a.rollouts.Run(gctx); return nil })
-	g.Go(func() error { a.reportContacts(gctx); return nil })
+	g.Go(func() error { a.Events.ReportContacts(gctx, a.Node, a.Config.Group); return nil })
 	g.Go(func() error { a.applyInitialAccess(gctx); return nil })
 	g.Go(func() error { a.watchFaults(gctx); return nil })
 	if a.Config.Authority.Dir != "" {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -48,7 +49,7 @@ func testHosts(t *testing.T) {
 // TestHosts_OnlyForPage: probes, Prometheus and registries may use any name, and browsers may not.
 func TestHosts_OnlyForPage(t *testing.T) {
 	t.Parallel()
-	handler := onlyHosts(config.HTTP{Hosts: "localhost\n", HostsOnlyForPage: true},
+	handler := guard.OnlyHosts(config.HTTP{Hosts: "localhost\n", HostsOnlyForPage: true},
 		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for path, want := range map[string]int{
 		"/healthz": 200, "/readyz": 200, "/metrics": 200, "/hooks/harbor": 200, "/hooks/distribution": 200,

@@ -3,8 +3,6 @@ package agent
 import (
 	"context"
 	"math"
-	"net"
-	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
@@ -38,42 +36,7 @@ func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
 	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin, Tunnel: true})
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
-	if err := server.Serve(newOneConn(conn)); err != nil && ctx.Err() == nil {
+	if err := server.Serve(peers.OneConn(conn)); err != nil && ctx.Err() == nil {
 		a.Logger.Debug("serving the tunnel ended", "error", err)
 	}
 }
-
-// oneConn is a listener that accepts one connection, and then waits to be closed.
-type oneConn struct {
-	conn   chan net.Conn
-	addr   net.Addr
-	closed chan struct{}
-	once   sync.Once
-}
-
-func newOneConn(c net.Conn) *oneConn {
-	l := &oneConn{conn: make(chan net.Conn, 1), addr: c.LocalAddr(), closed: make(chan struct{})}
-	l.conn <- c
-	return l
-}
-
-// Accept implements net.Listener.
-func (l *oneConn) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.conn:
-		return c, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-// Close implements net.Listener.
-func (l *oneConn) Close() error {
-	l.once.Do(func() { close(l.closed) })
-	return nil
-}
-
-// Addr implements net.Listener.
-func (l *oneConn) Addr() net.Addr { return l.addr }
-
-var _ net.Listener = (*oneConn)(nil)

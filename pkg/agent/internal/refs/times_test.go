@@ -60,7 +60,7 @@ func TestDisputedFor(t *testing.T) {
 			want     time.Duration
 		}{{"x", true, 1}, {"x", true, 2}, {"y", true, 1}, {"y", false, 0}, {"y", true, 1}, {"", true, 1}, {"", true, 2}} {
 			f.SetDisputed(v1, step.shows, step.disputed)
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			if got := f.DisputedFor(v1, step.shows); got != step.want || f.DisputedFor(v1, "z") != 0 {
 				t.Errorf("step %d: %s, want %s", i, got, step.want)
 			}

@@ -1,4 +1,4 @@
-package agent
+package events
 
 import (
 	"context"
@@ -10,8 +10,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -29,7 +29,7 @@ const (
 // attach to it. The roots of those groups report what is below them. It is for one term of leadership, and one
 // goroutine.
 type contactReporter struct {
-	events  *events.Log
+	events  *Log
 	group   string
 	members contacts
 	groups  contacts
@@ -132,22 +132,31 @@ func (r *contactReporter) attachedGroups(view tree.HealthView) (out []attachedGr
 	return out
 }
 
-// reportContacts reports elections of this agent, and its contacts while it is the root, until ctx ends.
-func (a *Agent) reportContacts(ctx context.Context) {
-	changed, stop := a.Node.WatchRoster()
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	WatchRoster() (changed <-chan struct{}, stop func())
+	RootContext(context.Context) (term context.Context, isRoot bool)
+	Term() uint64
+	IsRoot() bool
+	Health(refs ...catalog.Ref) tree.HealthView
+}
+
+// ReportContacts reports elections of this agent, and its contacts while it is the root, until ctx ends.
+func (e *Log) ReportContacts(ctx context.Context, node Node, group string) {
+	changed, stop := node.WatchRoster()
 	defer stop()
 	var term uint64
 	for {
-		if leading, ok := a.Node.RootContext(ctx); ok {
-			if now := a.Node.Term(); now != term {
+		if leading, ok := node.RootContext(ctx); ok {
+			if now := node.Term(); now != term {
 				term = now
-				a.Events.Normal("Elected", "", fmt.Sprintf("%s is the root of %s, in term %d", a.Config.Site,
-					a.Config.Group, term))
+				e.Normal("Elected", "", fmt.Sprintf("%s is the root of %s, in term %d", e.site,
+					group, term))
 			}
-			r := &contactReporter{events: a.Events, group: a.Config.Group, members: contacts{}, groups: contacts{}}
+			r := &contactReporter{events: e, group: group, members: contacts{}, groups: contacts{}}
 			for work.Sleep(leading, contactsEvery) {
-				view := a.Node.Health()
-				if !a.Node.IsRoot() { // then the view may be that of a member
+				view := node.Health()
+				if !node.IsRoot() { // then the view may be that of a member
 					break
 				}
 				r.update(view, time.Now())

@@ -1,4 +1,4 @@
-package agent
+package guard
 
 import (
 	"fmt"
@@ -12,10 +12,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// onlyHosts serves only requests for listed host names, and those for an IP address or localhost. So a web site can't
+// OnlyHosts serves only requests for listed host names, and those for an IP address or localhost. So a web site can't
 // give its own name the address of this agent, and read the answers in a visitor's browser. Without a list, all requests
 // are served.
-func onlyHosts(c config.HTTP, next http.Handler) http.Handler {
+func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	hosts := c.Hosts
 	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
 	for _, name := range hosts.List() {
