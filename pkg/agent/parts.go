@@ -141,8 +141,8 @@ func (a *Agent) buildKeeper() {
 	}
 	a.sweeper = sweep.New(sweep.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store,
-		Names: a.Names, Desired: a.desired, Refs: a.refs, History: a.history, Node: a.member, Judge: a.keeper,
-		Publisher: a.publisher, Queue: a.Queue,
+		Names: a.Names, Desired: a.desired, Refs: a.refs, Baseline: a.history, Node: a.member, Judge: a.keeper,
+		Publisher: a.publisher, Queue: a.Queue, CheckMarker: a.history.CheckMarker, Stale: a.history.Stale,
 		Report: a.report, Explainer: a.explainer, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
 	})
 }

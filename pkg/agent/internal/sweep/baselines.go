@@ -38,7 +38,7 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 		}
 		return found
 	}
-	losses, named := s.History.DistrustNow().Losses, s.Config.Registry.Repositories.List()
+	losses, named := s.Baseline.DistrustNow().Losses, s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
 	switch {
 	case err == nil:
@@ -52,15 +52,15 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 	if s.unavailable != nil {
 		return nil
 	}
-	if err != nil || !s.History.ReposListed() {
+	if err != nil || !s.Baseline.ReposListed() {
 		found = append(found, s.knownRepositories()...)
 	}
-	complete := err == nil && losses == s.History.DistrustNow().Losses
-	if err := s.History.EnterBaseline(found, named, complete); err != nil {
+	complete := err == nil && losses == s.Baseline.DistrustNow().Losses
+	if err := s.Baseline.EnterBaseline(found, named, complete); err != nil {
 		s.failed(ctx, "", err)
 		return nil
 	}
-	pending := s.History.PendingBaselines()
+	pending := s.Baseline.PendingBaselines()
 	s.listBaselines(ctx, slices.DeleteFunc(slices.Clone(pending), func(repo string) bool { return s.unreadBefore[repo] != nil }))
 	return slices.Concat(found, named, pending)
 }
@@ -79,7 +79,7 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 		left[repo] = true
 	}
 	for repo := range left { // in no order, so that the same ones are not always last
-		s.lists.Go(func() { results <- result{repo, s.History.ListBaseline(ctx, start, repo)} })
+		s.lists.Go(func() { results <- result{repo, s.Baseline.ListBaseline(ctx, start, repo)} })
 	}
 	timer := time.NewTimer(s.listTimeout)
 	defer timer.Stop()
@@ -114,7 +114,7 @@ func (s *Sweeper) knownRepositories() []string {
 	for rec := range s.Desired.Catalog().Records() {
 		repos = append(repos, rec.GetRepository())
 	}
-	repos = append(repos, s.History.EnteredRepositories()...)
+	repos = append(repos, s.Baseline.EnteredRepositories()...)
 	slices.Sort(repos)
 	return slices.Compact(repos)
 }
@@ -125,12 +125,12 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
 	needed := func() bool {
-		return s.Config.Headquarters() && !s.Node.HasCatalog() && !s.History.ReposListed() && s.History.DistrustNow().At.IsZero()
+		return s.Config.Headquarters() && !s.Node.HasCatalog() && !s.Baseline.ReposListed() && s.Baseline.DistrustNow().At.IsZero()
 	}
 	for failures := 0; needed(); failures++ {
 		s.Begin(true)
 		s.unreadBefore, s.unread = nil, map[string]error{}
-		if s.repositories(ctx); s.History.ReposListed() {
+		if s.repositories(ctx); s.Baseline.ReposListed() {
 			break
 		}
 		select {

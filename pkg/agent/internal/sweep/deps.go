@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -17,6 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -50,23 +54,54 @@ type Queue interface {
 	HasSwept() bool
 }
 
+// Content reads the manifests of images. *source.Local implements it.
+type Content interface {
+	ReadManifest(ctx context.Context, repo, digest string) (store.Manifest, error)
+	Closure(context.Context, *catalogv1.Descriptor, registry.GetFunc) (source.Closure, error)
+}
+
+// Store is what a sweep reads and notes in the agent's database.
+type Store interface {
+	Manifest(digest string) (store.Manifest, error)
+	Repositories() ([]string, error)
+	Value(key string) ([]byte, error)
+	Values(prefix string) (map[string][]byte, error)
+	PutValue(key string, value []byte) error
+}
+
+// Baseline records which tags the registry had before the agent. A sweep lists them. *history.History implements it.
+type Baseline interface {
+	DistrustNow() history.Distrust
+	ReposListed() bool
+	EnterBaseline(found, named []string, complete bool) error
+	EnteredRepositories() []string
+	PendingBaselines() []string
+	ListBaseline(ctx, start context.Context, repo string) error
+	InBaseline(repo string) (history.BaselineEntry, bool)
+	HasBaseline(repo string) bool
+}
+
 // Deps is what a Sweeper needs.
 type Deps struct {
 	Config    *config.Config
 	Env       *env.Env
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks
-	Content   *source.Local
-	Store     naming.Store
+	Content   Content
+	Store     Store
 	Names     *naming.Names
 	Desired   *desired.View
 	Refs      *refs.Table
-	History   *history.History
+	Baseline  Baseline
 	Node      Node
 	Judge     Judge
 	Publisher Publisher
 	Queue     Queue
 
+	// CheckMarker finds out whether the registry has lost its content.
+	CheckMarker func(context.Context) (lost bool, err error)
+
+	Stale     work.Nudge // set when the next sweep must begin at once
 	Report    work.Nudge // set when the site has something new to report
 	Explainer *causes.Explainer
 	Counts    *metrics.Counts

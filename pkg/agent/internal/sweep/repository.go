@@ -169,7 +169,7 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown strin
 	if err != nil {
 		return err
 	}
-	isNew := !st.Known && s.History.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	isNew := !st.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
 	if !isNew {
 		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil || !due {
 			return err

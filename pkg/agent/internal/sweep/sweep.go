@@ -82,7 +82,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 		} else {
 			failures = 0
 		}
-		nudged, alive := s.History.Stale.Wait(ctx, sweepAgain, wait)
+		nudged, alive := s.Stale.Wait(ctx, sweepAgain, wait)
 		if !alive {
 			return
 		}
@@ -189,7 +189,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	}
 	s.first = neverSwept && !s.Config.Headquarters()
 	s.Begin(urgent)
-	if _, err := s.History.CheckMarker(ctx); err != nil {
+	if _, err := s.CheckMarker(ctx); err != nil {
 		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
 	if err := s.releaseUnknownHolds(ctx); err != nil {
@@ -265,7 +265,7 @@ func (s *Sweeper) Begin(urgent bool) {
 	s.number++
 	s.share.begin(urgent)
 	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most))
-	s.pace = work.NewPace(expected, s.Spread, s.History.Stale)
+	s.pace = work.NewPace(expected, s.Spread, s.Stale)
 	s.pace.Rushed = urgent
 }
 

@@ -115,7 +115,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 			}
 			s.failed(ctx, part, err)
 		case registry.MarkerRepository:
-			if _, err := s.History.CheckMarker(ctx); err != nil {
+			if _, err := s.CheckMarker(ctx); err != nil {
 				s.failed(ctx, part, fmt.Errorf("checking the marker: %w", err))
 			}
 		default:
@@ -134,7 +134,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 
 // retryRepository sweeps a repository that could not be read before, and may have no baseline yet.
 func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
-	if e, ok := s.History.InBaseline(repo); ok && e.Pending {
+	if e, ok := s.Baseline.InBaseline(repo); ok && e.Pending {
 		s.listBaselines(ctx, []string{repo})
 	}
 	s.repository(ctx, repo)
