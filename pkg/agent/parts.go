@@ -169,18 +169,24 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
-		Peers: a.Peers, Faults: a.faults, Issuer: authority, Overview: a.overview,
+		Peers: a.Peers, Issuer: authority, Sites: a.overview, Desired: a.desired, Spool: a.Store.Spool(),
+		Explainer: a.explainer, Faults: a.faults.All, LinkRate: a.sites.Fetcher.LinkRate,
 		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Notifications: &a.publisher.Webhooks,
-		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: &a.history.Existing,
-		Desired: a.desired, Refs: a.refs, Content: a.content, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
-		Compare: func(ref catalog.Ref) { a.Queue.Add(work.KeyOf(ref)) }, Explainer: a.explainer,
+		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: a.history.Existing.Images.Load,
+		Unpublished: a.refs.AllUnpublished,
+	}
+	why := &diagnose.Why{
+		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
+		Refs: a.refs, Explainer: a.explainer, ReadManifest: a.content.ReadManifest, Fetches: a.sites.Fetcher.Active,
+		Compare: func(ref catalog.Ref) { a.Queue.Add(work.KeyOf(ref)) },
 	}
 	a.admin = &admin.Parts{
-		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Peers: a.Peers,
-		Faults: a.faults, Registry: a.registry, Names: a.Names, Desired: a.desired, Refs: a.refs, Content: a.content,
-		Sites: a.sites, Reserve: a.Queue.Reserve, Auditor: a.auditor, Doctor: a.doctor, History: a.history,
-		Issuer: authority, Overview: a.overview, Publisher: a.publisher,
-		Explainer: a.explainer, Calls: a.Calls, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member,
+		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
+		Dial: a.Peers.Conn, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
+		Stored: a.refs.Stored, Reserve: a.Queue.Reserve,
+		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
+		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}
 	itself := &admin.Server{Parts: a.admin, Local: true}
 	a.issuer = &issuer.Service{Issuer: authority, Groups: itself}

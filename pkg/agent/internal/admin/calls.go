@@ -67,7 +67,7 @@ func (s *Server) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, 
 	if req.GetSince() != nil {
 		since = req.GetSince().AsTime()
 	}
-	list, err := s.Parts.Calls.Calls(since, func(c calls.Call) bool {
+	list, err := s.Parts.Calls(since, func(c calls.Call) bool {
 		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, about))
 	})
 	out := make([]*adminv1.CallsResponse, 0, len(list))
@@ -93,7 +93,7 @@ func (s *Server) callsOf(
 ) (out []*adminv1.CallsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
 	defer cancel()
-	conn, err := s.Parts.Peers.Conn(ctx, addr)
+	conn, err := s.Parts.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

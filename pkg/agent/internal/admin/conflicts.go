@@ -181,7 +181,7 @@ func (s *Server) resolveAt(
 		if m.Site != site || peers.Forwarded(ctx) {
 			continue
 		}
-		conn, err := s.Parts.Peers.Conn(ctx, m.Addr)
+		conn, err := s.Parts.Dial(ctx, m.Addr)
 		if err != nil {
 			return nil, status.Error(codes.Unavailable, words.Error(err))
 		}
@@ -232,10 +232,9 @@ func (s *Server) localImage(
 		return nil, nil, status.Errorf(codes.FailedPrecondition,
 			"the registry of %s no longer has all of %s (%s); push it again", s.Parts.Config.Site, digest, s.Parts.Explainer.Summarize(err))
 	}
-	found, err := s.Parts.Publisher.FindReferrers(ctx, ref, closure.Manifests, nil,
-		s.Parts.Publisher.ReferrersLeft(ref, digest))
+	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
 	if err != nil {
 		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 	}
-	return target, found.Found, nil
+	return target, found, nil
 }

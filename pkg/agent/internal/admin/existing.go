@@ -86,7 +86,7 @@ func (s *Server) existingAt(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
-	conn, err := s.Parts.Peers.Conn(ctx, addr)
+	conn, err := s.Parts.Dial(ctx, addr)
 	if err != nil {
 		return err
 	}

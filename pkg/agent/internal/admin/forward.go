@@ -24,7 +24,7 @@ var (
 
 // root returns the way to the root of the group.
 func (s *Server) root() *forward.Root {
-	return &forward.Root{Config: s.Parts.Config, Node: s.Parts.Node, Dial: s.Parts.Peers.Conn,
+	return &forward.Root{Config: s.Parts.Config, Node: s.Parts.Node, Dial: s.Parts.Dial,
 		WhyNoRoot: s.Parts.Overview.WhyNoRoot}
 }
 

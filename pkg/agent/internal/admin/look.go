@@ -79,7 +79,7 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 // judge returns what the registry shows under a ref, and what a publish would do about it.
 func (s *Server) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
 	_, rec := s.Parts.Desired.Record(ref)
-	st, err := s.Parts.Refs.Stored(ref)
+	st, err := s.Parts.Stored(ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
@@ -109,12 +109,11 @@ func (s *Server) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.Pub
 	if err != nil {
 		return s.Parts.Explainer.Summarize(err)
 	}
-	found, err := s.Parts.Publisher.FindReferrers(ctx, ref, closure.Manifests, nil,
-		s.Parts.Publisher.ReferrersLeft(ref, p.GetDigest()))
+	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, p.GetDigest(), closure.Manifests)
 	if err != nil {
 		return s.Parts.Explainer.Summarize(err)
 	}
-	p.Target, p.Referrers = target, found.Found
+	p.Target, p.Referrers = target, found
 	return ""
 }
 

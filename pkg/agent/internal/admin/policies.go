@@ -42,7 +42,7 @@ func (s *Server) setPolicies(
 		if err != nil {
 			return nil, err
 		}
-		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.Faults.Policies())
+		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.Policies())
 		if len(found) > 0 {
 			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}

@@ -110,8 +110,9 @@ func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 // Planner returns the promotion planner.
 func (s *Server) Planner() *promotion.Planner {
 	p := s.Parts
-	return &promotion.Planner{Config: p.Config, Node: p.Node, Desired: p.Desired, Faults: p.Faults, Registry: p.Registry,
-		Names: p.Names, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview, Publisher: p.Publisher,
-		Explainer: p.Explainer, Events: p.Events,
-		Look: s.lookAt, Publish: s.publishAt}
+	return &promotion.Planner{
+		Config: p.Config, Node: p.Node, Registry: p.Registry, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview,
+		Explainer: p.Explainer, Events: p.Events, Record: p.Desired.Record, Policies: p.Policies,
+		CatalogName: p.CatalogName, ReferrersOf: p.Publisher.ReferrersOf, Look: s.lookAt, Publish: s.publishAt,
+	}
 }

@@ -122,7 +122,7 @@ func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, actor string)
 	if ours == "" {
 		return nil, errNothingNew
 	}
-	st, err := s.Parts.Refs.Stored(ref)
+	st, err := s.Parts.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func (s *Server) publishElsewhere(
 		return notFound
 	}
 	for _, m := range s.otherMembers() {
-		conn, err := s.Parts.Peers.Conn(ctx, m.Addr)
+		conn, err := s.Parts.Dial(ctx, m.Addr)
 		if err != nil {
 			continue
 		}

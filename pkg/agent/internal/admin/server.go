@@ -7,7 +7,9 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -29,9 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
@@ -50,27 +50,34 @@ type Parts struct {
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
 	Node     *member.Member
-	Peers    *peers.Peers
-	Faults   *faults.Known
 
 	Registry *local.Registry // nil at a witness
-	Names    *naming.Names
 	Desired  *desired.View
-	Refs     *refs.Table
 	Content  *source.Local
 	Sites    *source.Sites
+
+	// Dial connects to the agent at a fabric address.
+	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	// Calls reads the log of calls.
+	Calls func(since time.Time, keep func(calls.Call) bool) ([]calls.Call, error)
+	// Policies returns the policies with their faults.
+	Policies func() *faults.Policies
+	// CatalogName translates the name of a repository in the registry.
+	CatalogName func(name string) (repo string, known bool)
+	// Stored returns what this site has stored about a ref.
+	Stored func(catalog.Ref) (refs.Stored, error)
 	// Reserve keeps the workers away from a ref until release is called.
 	Reserve func(context.Context, catalog.Ref) (release func(), err error)
 
 	Auditor   *audit.Auditor
 	Doctor    *diagnose.Doctor
+	Why       *diagnose.Why
 	History   *history.History
 	Issuer    *issuer.Issuer
 	Overview  *overview.Overview
 	Publisher *publish.Publisher
 
 	Explainer *causes.Explainer
-	Calls     *calls.Log
 	Events    *events.Log
 	Tracer    spans.Tracer
 	Logger    *slog.Logger

@@ -46,7 +46,7 @@ func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.Why
 		return nil, err
 	}
 	if req.GetHere() && peers.Forwarded(ctx) {
-		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Parts.Doctor.LocalHop(ctx, ref)}}, nil
+		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Parts.Why.LocalHop(ctx, ref)}}, nil
 	}
 	resp, err := atRoot(ctx, s, actor, explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
@@ -64,11 +64,11 @@ func (p *Parts) WhyWithoutRoot(
 ) (*adminv1.WhyResponse, error) {
 	raw, rec := p.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
-		Hops: []*adminv1.WhyHop{p.Doctor.LocalHop(ctx, ref)}}
+		Hops: []*adminv1.WhyHop{p.Why.LocalHop(ctx, ref)}}
 	fix := "start the members of " + p.Config.Group + " that are down"
 	if site == p.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
-		p.Doctor.Judge(resp, raw, rec)
+		p.Why.Judge(resp, raw, rec)
 		if !p.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
@@ -88,12 +88,12 @@ func (p *Parts) WhyWithoutRoot(
 		return nil, status.Error(codes.Unavailable, status.Convert(p.Overview.UnknownRef(view, ref)).Message())
 	}
 	unknown := causes.New(causes.CauseNoRoot, "only the root of "+p.Config.Group+" would know", fix)
-	for _, g := range p.Doctor.Route(view, sh.GetGroup())[1:] {
+	for _, g := range p.Why.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: "unknown", Trouble: unknown})
 	}
 	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: "unknown",
 		Trouble: unknown})
-	p.Doctor.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
 	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
 	resp.Cause, resp.Mend = causes.CauseNoRoot, fix
 	return resp, nil
@@ -120,7 +120,7 @@ func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (
 		view = p.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
-	route := p.Doctor.Route(view, sh.GetGroup())
+	route := p.Why.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, route, sh, ref, raw, actor)
 	p.addTransfer(resp.Hops)
 	if s.Tunnel {
@@ -136,7 +136,7 @@ func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (
 		overview.DescribeUnread(p.Overview.UnreadRegistries()), p.Overview.UnlistedPushes(view))
 	resp.Unpublished = slices.DeleteFunc(p.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	p.Doctor.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
 	return resp, nil
 }
 
@@ -158,7 +158,7 @@ func (s *Server) hops(
 	ctx context.Context, view tree.HealthView, route []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
 	raw *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
-	d := s.Parts.Doctor
+	d := s.Parts.Why
 	reported := func(from int) {
 		for _, g := range route[from:] {
 			hops = append(hops, d.ReportedHop(view, g, "", ref, raw))
@@ -202,8 +202,8 @@ func (s *Server) hops(
 func (s *Server) ownHop(
 	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
-	h := s.Parts.Doctor.ReportedHop(view, own, "", ref, raw)
-	s.Parts.Doctor.RefreshHop(h, ref)
+	h := s.Parts.Why.ReportedHop(view, own, "", ref, raw)
+	s.Parts.Why.RefreshHop(h, ref)
 	return h
 }
 
@@ -222,7 +222,7 @@ func (p *Parts) fillUnknown(
 		if i == len(hops)-1 {
 			site = sh.GetSite()
 		}
-		if known := p.Doctor.ReportedHop(view, route[at], site, ref, raw); known.GetState() != "unknown" {
+		if known := p.Why.ReportedHop(view, route[at], site, ref, raw); known.GetState() != "unknown" {
 			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}
@@ -242,7 +242,7 @@ func withSite(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
 // askMember asks a member of this group about itself.
 func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.WhyHop, error) {
 	if site == s.Parts.Config.Site {
-		return s.Parts.Doctor.LocalHop(ctx, ref), nil
+		return s.Parts.Why.LocalHop(ctx, ref), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, whyTimeout))
 	defer cancel()

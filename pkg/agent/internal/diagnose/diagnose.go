@@ -9,6 +9,7 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/login"
@@ -19,11 +20,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -31,7 +29,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
@@ -43,17 +40,23 @@ const (
 	MemberTimeout = 25 * time.Second
 )
 
-// Doctor finds out what is wrong with this agent or with a ref.
+// Doctor finds out what is wrong with this agent, its group and its registry.
 type Doctor struct {
-	Config   *config.Config
-	Env      *env.Env
-	Identity *identity.Source // nil without TLS
-	Login    *login.Provider  // nil: people can't log in
-	Node     *member.Member
-	Peers    *peers.Peers
-	Faults   *faults.Known
-	Issuer   *issuer.Issuer
-	Overview *overview.Overview
+	Config    *config.Config
+	Env       *env.Env
+	Identity  *identity.Source // nil without TLS
+	Login     *login.Provider  // nil: people can't log in
+	Node      *member.Member
+	Peers     *peers.Peers
+	Issuer    *issuer.Issuer
+	Sites     Sites
+	Desired   *desired.View
+	Spool     *store.Spool
+	Explainer *causes.Explainer
+	// Faults returns the settings that can't do what their author meant.
+	Faults func() []faults.Fault
+	// LinkRate returns the last measured rate of arriving content, in bytes per second.
+	LinkRate func() int64
 
 	Registry *local.Registry // nil at a witness
 	Checks   *local.Checks
@@ -64,17 +67,10 @@ type Doctor struct {
 	PolledAt func() time.Time
 	// SearchMissing finds the repositories that a person must create.
 	SearchMissing func(context.Context)
-	// Existing has the number of images that were in the registry before the agent.
-	Existing *history.Existing
-
-	Desired *desired.View
-	Refs    *refs.Table
-	Content *source.Local
-	Fetcher *transfer.Fetcher
-	Spool   *store.Spool
-	// Compare queues a ref whose tag was found to differ.
-	Compare   func(catalog.Ref)
-	Explainer *causes.Explainer
+	// Existing returns the number of images that were in the registry before the agent.
+	Existing func() int64
+	// Unpublished returns the pushes that are not published yet.
+	Unpublished func() map[string]*treev1.PendingRef
 
 	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
 	HookWait time.Duration
@@ -83,6 +79,12 @@ type Doctor struct {
 	File interface {
 		Load() (*config.Config, error)
 	}
+}
+
+// Sites reaches other sites, and knows why one does not answer. *overview.Overview implements it.
+type Sites interface {
+	Reach(ctx context.Context, site string) (adminv1.AdminServiceClient, error)
+	Refused(site string) *treev1.Trouble
 }
 
 // States of a check.

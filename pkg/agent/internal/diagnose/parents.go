@@ -45,7 +45,7 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
 		attachment.Detail += ": " + why
 	}
-	if cut := d.Overview.CutOff(); cut != nil && attachment.State == CheckOK {
+	if cut := d.Node.Roster().CutOff; cut != nil && attachment.State == CheckOK {
 		attachment = Warn(attachment.Name, fmt.Sprintf("%s; above, %s %s", attachment.Detail, cut.GetGroup(),
 			overview.DescribeCutOff(cut)),
 			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")

@@ -19,7 +19,7 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 	}
 	var ports []port
 	own := func(key, addr string, connect func(context.Context) error) {
-		// An address that names no machine leads each agent back to itself: CheckConfig reports it.
+		// An address such as 0.0.0.0 leads each agent back to itself, so a connection to it proves nothing.
 		if addr != "" && !wildcard(addr) {
 			ports = append(ports, port{key + " " + addr,
 				"set " + key + " to an address at which other agents reach this machine, " +

@@ -39,37 +39,31 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 		return []Check{ok("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
 			"which changes nothing")}
 	}
-	r := &rights{Doctor: d, tag: history.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
-	return append([]Check{ok("registry", "it answers and accepts the credentials")}, r.check(ctx)...)
+	return append([]Check{ok("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
 }
 
-// rights checks what an account may do.
-type rights struct {
-	*Doctor
-	tag  string // in the repository for checks
-	blob []byte
-}
-
-func (r *rights) check(ctx context.Context) []Check {
+// tryRights checks what the account may do.
+func (d *Doctor) tryRights(ctx context.Context) []Check {
+	p := probe{registry: d.Registry, tag: history.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
 	grant := "let the account push and pull in " + registry.ScratchRepository +
 		" and in all repositories that are delivered"
-	if r.Config.Registry.Type == registry.TypeHarbor {
-		grant = asAdministrator + r.Explainer.HarborSetup(false)
+	if d.Config.Registry.Type == registry.TypeHarbor {
+		grant = asAdministrator + d.Explainer.HarborSetup(false)
 	}
-	manifest := local.OwnManifest("io.fanout.doctor", r.Config.Site)
+	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	steps := []struct {
 		name, done string
 		try        func() error
 		fix        string
 		required   bool // by the steps that follow
 	}{
-		{"registry: push a blob", "a blob was uploaded", func() error { return r.push(ctx) }, grant, true},
+		{"registry: push a blob", "a blob was uploaded", func() error { return p.push(ctx) }, grant, true},
 		{"registry: push a manifest", "a manifest was pushed with a tag", func() error {
-			return r.Registry.PutOwnManifest(ctx, registry.ScratchRepository, r.tag, manifest)
+			return d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, p.tag, manifest)
 		}, grant + "; no rule may make its tags immutable", true},
 		{"registry: read", "the manifest and the blob were read back unchanged",
-			func() error { return r.read(ctx, manifest) }, grant, false},
-		{"registry: list tags", "the tag is listed", func() error { return r.findTag(ctx) }, grant, false},
+			func() error { return p.read(ctx, manifest) }, grant, false},
+		{"registry: list tags", "the tag is listed", func() error { return p.findTag(ctx) }, grant, false},
 	}
 	var out []Check
 	for _, s := range steps {
@@ -77,37 +71,44 @@ func (r *rights) check(ctx context.Context) []Check {
 		switch {
 		case err == nil:
 			out = append(out, ok(s.name, s.done))
-		case r.Explainer.MustCreate(err):
-			return append(out, r.pushMissing(ctx, s.name, err))
+		case d.Explainer.MustCreate(err):
+			return append(out, d.pushMissing(ctx, s.name, err))
 		default:
-			out = append(out, r.registryFailed(s.name, err, s.fix))
+			out = append(out, d.registryFailed(s.name, err, s.fix))
 			if s.required {
 				return out
 			}
 		}
 	}
-	return append(out, r.listRepositories(ctx), r.deleteTag(ctx, grant))
+	return append(out, d.listRepositories(ctx), d.deleteTag(ctx, p.tag, grant))
 }
 
-func (r *rights) push(ctx context.Context) error {
-	if err := r.Registry.EnsureRepository(ctx, registry.ScratchRepository); err != nil {
+// probe is the image that the check of rights pushes into the repository for checks, and reads back.
+type probe struct {
+	registry *local.Registry
+	tag      string
+	blob     []byte
+}
+
+func (p probe) push(ctx context.Context) error {
+	if err := p.registry.EnsureRepository(ctx, registry.ScratchRepository); err != nil {
 		return err
 	}
-	_, err := r.Registry.PushBlob(ctx, registry.ScratchRepository, registry.DigestOf(r.blob), local.InMemory(r.blob))
+	_, err := p.registry.PushBlob(ctx, registry.ScratchRepository, registry.DigestOf(p.blob), local.InMemory(p.blob))
 	return err
 }
 
-func (r *rights) read(ctx context.Context, m registry.Manifest) error {
-	if _, err := r.Registry.Manifest(ctx, registry.ScratchRepository, m.Digest); err != nil {
+func (p probe) read(ctx context.Context, m registry.Manifest) error {
+	if _, err := p.registry.Manifest(ctx, registry.ScratchRepository, m.Digest); err != nil {
 		return err
 	}
-	digest := registry.DigestOf(r.blob)
-	rc, err := r.Registry.OpenBlob(ctx, registry.ScratchRepository, digest, 0, -1)
+	digest := registry.DigestOf(p.blob)
+	rc, err := p.registry.OpenBlob(ctx, registry.ScratchRepository, digest, 0, -1)
 	if err != nil {
 		return err
 	}
 	defer rc.Close()
-	b, err := io.ReadAll(io.LimitReader(rc, int64(len(r.blob))+1))
+	b, err := io.ReadAll(io.LimitReader(rc, int64(len(p.blob))+1))
 	if err != nil {
 		return err
 	}
@@ -117,32 +118,32 @@ func (r *rights) read(ctx context.Context, m registry.Manifest) error {
 	return nil
 }
 
-func (r *rights) findTag(ctx context.Context) error {
-	for tag, err := range r.Registry.Tags(ctx, registry.ScratchRepository) {
+func (p probe) findTag(ctx context.Context) error {
+	for tag, err := range p.registry.Tags(ctx, registry.ScratchRepository) {
 		if err != nil {
 			return err
 		}
-		if tag == r.tag {
+		if tag == p.tag {
 			return nil
 		}
 	}
-	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", registry.ScratchRepository, r.tag)
+	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", registry.ScratchRepository, p.tag)
 }
 
-func (r *rights) listRepositories(ctx context.Context) Check {
+func (d *Doctor) listRepositories(ctx context.Context) Check {
 	const name = "registry: list repositories"
 	const fix = "let the account read the registry's catalog, or name the repositories in registry.repositories: " +
 		"the sweep needs the list to find pushes without a notification"
-	for _, err := range r.Registry.Repositories(ctx) {
+	for _, err := range d.Registry.Repositories(ctx) {
 		switch {
 		case err == nil:
 		case !causes.Refuses(err):
-			return r.registryFailed(name, err, fix)
-		case !r.Config.Headquarters():
+			return d.registryFailed(name, err, fix)
+		case !d.Config.Headquarters():
 			return ok(name, "the registry refuses it; only headquarters needs it")
-		case r.Config.Registry.Repositories == "":
-			return Fail(name, r.Explainer.Summarize(err), fix).with(err) // the registry accepted the credentials before
-		case !r.PolledAt().IsZero():
+		case d.Config.Registry.Repositories == "":
+			return Fail(name, d.Explainer.Summarize(err), fix).with(err) // the registry accepted the credentials before
+		case !d.PolledAt().IsZero():
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")
@@ -153,20 +154,20 @@ func (r *rights) listRepositories(ctx context.Context) Check {
 }
 
 // deleteTag also cleans up.
-func (r *rights) deleteTag(ctx context.Context, grant string) Check {
+func (d *Doctor) deleteTag(ctx context.Context, tag, grant string) Check {
 	const name = "registry: delete a tag"
 	const until = "; until then deletions are not carried out in it"
-	err := r.Registry.DeleteTag(ctx, registry.ScratchRepository, r.tag)
+	err := d.Registry.DeleteTag(ctx, registry.ScratchRepository, tag)
 	switch {
 	case err == nil:
 		return ok(name, "the tag was deleted again")
 	case errors.Is(err, registry.ErrUnsupported):
-		return Warn(name, r.Explainer.Summarize(err),
+		return Warn(name, d.Explainer.Summarize(err),
 			"enable deletion in the registry"+until+", and unused content stays").with(err)
-	case r.Config.Registry.Type == registry.TypeHarbor:
-		grant = asAdministrator + r.Explainer.HarborSetup(false)
+	case d.Config.Registry.Type == registry.TypeHarbor:
+		grant = asAdministrator + d.Explainer.HarborSetup(false)
 	}
-	return r.registryFailed(name, err, grant+until)
+	return d.registryFailed(name, err, grant+until)
 }
 
 // pushMissing is the check of a push that failed because a person must create something first.
@@ -251,7 +252,7 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 // decides about them.
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
-	if n := d.Existing.Images.Load(); n > 0 {
+	if n := d.Existing(); n > 0 {
 		return ok(name, view.ExistingText(uint64(n)))
 	}
 	if !d.listed() {
@@ -263,7 +264,7 @@ func (d *Doctor) CheckExisting() Check {
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.
 func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
-	pending := d.Refs.AllUnpublished()
+	pending := d.Unpublished()
 	if len(pending) == 0 {
 		if at := d.PolledAt(); !at.IsZero() {
 			return ok(name, "all that the registry had at "+overview.FormatTime(words.Timestamp(at))+" are published; newer ones are not known")

@@ -26,37 +26,37 @@ import (
 
 // Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
 // catalog here, and rec what the site's group should show.
-func (d *Doctor) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
+func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	resp.Digest, resp.Revision = catalog.TagDigest(rec), raw.GetRevision()
-	back := d.Overview.NewestBack(raw)
+	back := w.Overview.NewestBack(raw)
 	for _, h := range resp.GetHops() {
 		h.Want = raw.GetRevision()
 		h.Trouble = overview.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
-		d.addWave(h, raw)
-		if d.Config.Headquarters() {
+		w.addWave(h, raw)
+		if w.Config.Headquarters() {
 			if len(raw.GetReleases()) > 0 {
 				h.Trouble = causes.HeldFor(h.GetTrouble(), catalog.RefOf(raw), back)
 			}
-			h.Trouble = causes.FrozenBack(h.GetTrouble(), d.Node.Catalog().RolledBack(h.GetDigest()))
+			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
 	v := verdict{
-		response: resp, epoch: d.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
+		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
 		origin:   rec.GetOrigin(),
-		onlySite: d.Overview.OnlySite(catalog.RefOf(raw), raw),
+		onlySite: w.Overview.OnlySite(catalog.RefOf(raw), raw),
 		other:    map[string]bool{},
 	}
-	view := d.Node.Health()
+	view := w.Node.Health()
 	for _, h := range resp.GetHops() {
-		v.other[h.GetGroup()] = d.Node.OtherHistory(view.Group(h.GetGroup()))
+		v.other[h.GetGroup()] = w.Node.OtherHistory(view.Group(h.GetGroup()))
 	}
 	v.refused = func(site string) *treev1.Trouble {
 		if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
 			return nil
 		}
-		return d.Overview.Refused(site)
+		return w.Overview.Refused(site)
 	}
-	d.compareShown(resp, raw)
+	w.compareShown(resp, raw)
 	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h.GetCloned() && last.GetState() != "witness" &&
 		last.GetState() != "unsubscribed" { // whichever agent has answered
 		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
@@ -67,36 +67,36 @@ func (d *Doctor) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 
 // compareShown compares what the site itself says that it shows with what headquarters published. A group on the route
 // may have changed the record.
-func (d *Doctor) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
+func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
 	last := resp.GetHops()[len(resp.GetHops())-1]
-	now, _ := d.Node.Catalog().Get(catalog.RefOf(raw))
-	if raw != nil && d.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
+	now, _ := w.Node.Catalog().Get(catalog.RefOf(raw))
+	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
 		last.GetState() == "delivered" && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
-		d.showsOther(last)
+		w.showsOther(last)
 	}
 }
 
 // showsOther sets the state of a site that shows another image than headquarters published. Until it has the record, that
 // is the image before.
-func (d *Doctor) showsOther(h *adminv1.WhyHop) {
+func (w *Why) showsOther(h *adminv1.WhyHop) {
 	if h.GetRevision() < h.GetWant() {
 		waitForRecord(h)
 		return
 	}
-	h.State, h.Trouble = "drifted", d.Overview.OtherImage(h.GetSite(), h.GetGroup(), h.GetDigest())
+	h.State, h.Trouble = "drifted", w.Overview.OtherImage(h.GetSite(), h.GetGroup(), h.GetDigest())
 }
 
 // addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.
-func (d *Doctor) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
+func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 	if h.GetTrouble().GetCause() != causes.CauseWave || len(raw.GetReleases()) == 0 {
 		return
 	}
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
-	r := d.Node.Catalog().Rollout(id)
-	if r == nil && !d.Config.Headquarters() {
+	r := w.Node.Catalog().Rollout(id)
+	if r == nil && !w.Config.Headquarters() {
 		return
 	}
-	if _, t := rollout.Missed(d.Node.Catalog(), raw, r, h.GetGroup(), d.Node.Health().Group(h.GetGroup()).GetLabels(), d.Overview.Again(raw)); t != nil {
+	if _, t := rollout.Missed(w.Node.Catalog(), raw, r, h.GetGroup(), w.Node.Health().Group(h.GetGroup()).GetLabels(), w.Overview.Again(raw)); t != nil {
 		h.Trouble = t
 		return
 	}

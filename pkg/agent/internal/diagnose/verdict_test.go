@@ -192,10 +192,10 @@ func judged(ref catalog.Ref, deleted bool, change func(hq, gd, sz *adminv1.WhyHo
 func TestShowsOther(t *testing.T) {
 	t.Parallel()
 	d := doctorOf(agenttest.City())
-	d.Overview = overview.New(overview.Deps{Config: d.Config, Desired: d.Desired})
+	w := &Why{Overview: overview.New(overview.Deps{Config: d.Config, Desired: d.Desired})}
 	for revision, want := range map[uint64]string{6: "waiting", 7: "drifted"} {
 		h := &adminv1.WhyHop{Group: "hq/gd", Site: "gd-a", State: "delivered", Digest: "sha256:1", Revision: revision, Want: 7}
-		if d.showsOther(h); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {
+		if w.showsOther(h); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {
 			t.Errorf("at revision %d: %v", revision, h)
 		}
 	}

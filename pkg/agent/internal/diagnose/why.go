@@ -17,16 +17,46 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// The answer to why is a list of hops: one for each group on the route from the group that is asked to the site, and
-// the site itself at the end. Verdict makes a sentence of them.
+// Why finds out what keeps a ref from a site. The answer is a list of hops: one for each group on the route from the
+// group that is asked to the site, and the site itself at the end. Judge makes a sentence of them.
+type Why struct {
+	Config    *config.Config
+	Node      Group
+	Overview  *overview.Overview
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Desired   *desired.View
+	Refs      *refs.Table
+	Explainer *causes.Explainer
+
+	ReadManifest func(ctx context.Context, repo, digest string) (store.Manifest, error)
+	// Fetches returns the blobs that this site is fetching.
+	Fetches func() []transfer.Progress
+	// Compare queues a ref whose tag was found to differ.
+	Compare func(catalog.Ref)
+}
+
+// Group is what Why reads of this site's group. *member.Member implements it.
+type Group interface {
+	Catalog() *catalog.Snapshot
+	Roster() tree.Roster
+	Health(...catalog.Ref) tree.HealthView
+	Withheld() string
+	OtherHistory(*treev1.GroupHealth) bool
+}
 
 const (
 	// registryTimeout bounds the question to this site's registry.
@@ -37,7 +67,7 @@ const (
 
 // Route returns the groups from this one down to another: by their current parents, or by their paths where no parent
 // is known.
-func (d *Doctor) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
+func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 	byPath := map[string]*treev1.GroupHealth{}
 	for _, g := range view.Groups {
 		byPath[g.GetGroup()] = g
@@ -49,7 +79,7 @@ func (d *Doctor) Route(view tree.HealthView, group string) []*treev1.GroupHealth
 			g = &treev1.GroupHealth{Group: at, State: "unknown", Reason: "no report yet"}
 		}
 		out = append(out, g)
-		if at == d.Config.Group {
+		if at == w.Config.Group {
 			break
 		}
 		up := grouppath.Parent(at)
@@ -63,68 +93,68 @@ func (d *Doctor) Route(view tree.HealthView, group string) []*treev1.GroupHealth
 }
 
 // LocalHop returns the state of a ref at this site. It asks the registry now.
-func (d *Doctor) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
-	snap, roster := d.Node.Catalog(), d.Node.Roster()
+func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
+	snap, roster := w.Node.Catalog(), w.Node.Roster()
 	h := &adminv1.WhyHop{
-		Group: d.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: d.Config.Site, Registry: d.Explainer.Address,
+		Group: w.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: w.Config.Site, Registry: w.Explainer.Address,
 		Revision: snap.Position().GetRevision(), Epoch: snap.Position().GetEpoch(), Live: true,
 		LastContact: timestamppb.Now(),
 	}
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
 		h.Parent = roster.Parent
 	}
-	raw, rec := d.Desired.Record(ref)
-	p := d.Refs.ToDo(ref)
+	raw, rec := w.Desired.Record(ref)
+	p := w.Refs.ToDo(ref)
 	switch {
-	case d.Registry == nil:
+	case w.Registry == nil:
 		h.State, h.Trouble = "witness", causes.Witness()
-	case raw == nil, p == nil && !d.processed(ref, raw, rec):
-		d.waitHere(h)
+	case raw == nil, p == nil && !w.processed(ref, raw, rec):
+		w.waitHere(h)
 	case p != nil:
 		setPending(h, p)
-		for _, f := range d.Fetcher.Active() {
+		for _, f := range w.Fetches() {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				h.Blob = source.BlobProgress(f)
 			}
 		}
-		d.addRegistryProblem(h, ref)
+		w.addRegistryProblem(h, ref)
 	default:
-		d.compareRegistry(ctx, h, ref, rec)
+		w.compareRegistry(ctx, h, ref, rec)
 	}
 	return h
 }
 
 // compareRegistry sets what this site's registry has of a ref that counts as delivered.
-func (d *Doctor) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, rec *catalogv1.Record) {
-	if !catalog.Tombstone(rec) && !d.Desired.Keeps(ref) {
-		h.State, h.Trouble = "unsubscribed", notKept(d.Config.Group)
+func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, rec *catalogv1.Record) {
+	if !catalog.Tombstone(rec) && !w.Desired.Keeps(ref) {
+		h.State, h.Trouble = "unsubscribed", notKept(w.Config.Group)
 		return
 	}
 	h.State, h.Digest = "delivered", catalog.TagDigest(rec)
-	if st, err := d.Refs.Stored(ref); err == nil && st.Receipt != nil &&
+	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil &&
 		st.Receipt.Digest == h.GetDigest() {
 		h.Receipt = &adminv1.Receipt{At: words.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
 			Sources: st.Receipt.Sources}
 	}
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	shown, err := d.Registry.Observe(ctx, ref)
+	shown, err := w.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
-		h.Trouble, h.Reason = d.Explainer.Explain(ref, err), words.Error(err)
+		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), words.Error(err)
 	case shown != h.GetDigest():
 		h.Digest, h.Reason = shown, overview.DescribeChange(shown)
-		d.Compare(ref)
+		w.Compare(ref)
 	case shown != "":
-		h.Trouble = overview.NoPlatform(d.Config.Site, d.Desired.Platforms, func() (store.Manifest, error) {
-			return d.Content.ReadManifest(ctx, ref.Repository, shown)
+		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
+			return w.ReadManifest(ctx, ref.Repository, shown)
 		})
 	}
 }
 
 // addRegistryProblem adds the known problem of this site's registry to a ref without a failed attempt: an attempt takes
 // half a minute if the registry hangs.
-func (d *Doctor) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
+func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
 	case h.GetState() == "waiting" && h.GetTrouble() == nil:
 	case h.GetState() == "delivering" && h.GetAttempts() == 0:
@@ -132,7 +162,7 @@ func (d *Doctor) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	default:
 		return
 	}
-	err := d.Checks.State().Err
+	err := w.Checks.State().Err
 	if err == nil {
 		return
 	}
@@ -140,7 +170,7 @@ func (d *Doctor) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", causes.ErrSilent, err)
 	}
-	h.Trouble = d.Explainer.Explain(ref, err)
+	h.Trouble = w.Explainer.Explain(ref, err)
 }
 
 func waitForRecord(h *adminv1.WhyHop) {
@@ -148,10 +178,10 @@ func waitForRecord(h *adminv1.WhyHop) {
 }
 
 // waitHere is waitForRecord for this site's group.
-func (d *Doctor) waitHere(h *adminv1.WhyHop) {
+func (w *Why) waitHere(h *adminv1.WhyHop) {
 	waitForRecord(h)
-	if why := d.Node.Withheld(); why != "" {
-		h.Reason, h.Trouble = why, causes.Withheld(d.Node.Roster().Parent)
+	if why := w.Node.Withheld(); why != "" {
+		h.Reason, h.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
 	}
 }
 
@@ -169,23 +199,23 @@ func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
 }
 
 // RefreshHop updates the hop of this root's own group: its last report may be some tenths of a second old.
-func (d *Doctor) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
-	pos := d.Node.Catalog().Position()
+func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
+	pos := w.Node.Catalog().Position()
 	h.Revision, h.Epoch = pos.GetRevision(), pos.GetEpoch()
-	raw, rec := d.Desired.Record(ref)
-	if d.Registry == nil || raw == nil {
+	raw, rec := w.Desired.Record(ref)
+	if w.Registry == nil || raw == nil {
 		return
 	}
 	own := &adminv1.WhyHop{Group: h.GetGroup(), State: "delivered", Digest: catalog.TagDigest(rec)}
-	if p := d.Refs.ToDo(ref); p != nil {
+	if p := w.Refs.ToDo(ref); p != nil {
 		setPending(own, p)
-	} else if !d.processed(ref, raw, rec) {
-		d.waitHere(own)
+	} else if !w.processed(ref, raw, rec) {
+		w.waitHere(own)
 	}
-	if has := own.State == "delivered" || own.State == "held"; !has && h.GetSite() != d.Config.Site {
+	if has := own.State == "delivered" || own.State == "held"; !has && h.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
-	h.Site, h.Registry = d.Config.Site, d.Explainer.Address
+	h.Site, h.Registry = w.Config.Site, w.Explainer.Address
 	h.State, h.Digest, h.Reason = own.State, own.Digest, own.Reason
 	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
@@ -193,24 +223,24 @@ func (d *Doctor) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 }
 
 // processed reports whether this site has processed a record. If the ref is not pending then, it is delivered.
-func (d *Doctor) processed(ref catalog.Ref, raw, rec *catalogv1.Record) bool {
-	if d.Refs.Reached() >= raw.GetRevision() {
+func (w *Why) processed(ref catalog.Ref, raw, rec *catalogv1.Record) bool {
+	if w.Refs.Reached() >= raw.GetRevision() {
 		return true
 	}
-	st, err := d.Refs.Stored(ref)
-	return err == nil && st.Known && st.In(d.Node.Catalog()).BaseRevision >= rec.GetRevision()
+	st, err := w.Refs.Stored(ref)
+	return err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= rec.GetRevision()
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can
 // have the ref first.
-func (d *Doctor) ReportedHop(
+func (w *Why) ReportedHop(
 	view tree.HealthView, g *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
 	h := &adminv1.WhyHop{
 		Group: g.GetGroup(), Root: g.GetRoot(), Parent: g.GetParent(), DetachedSince: g.GetDetachedSince(),
 		Carrier:  g.GetCarrier(),
 		Revision: g.GetPosition().GetRevision(), Epoch: g.GetPosition().GetEpoch(), LastContact: g.GetLastContact(),
-		Live: g.GetGroup() == d.Config.Group && site == "",
+		Live: g.GetGroup() == w.Config.Group && site == "",
 	}
 	if g.GetDetachedSince() != nil {
 		h.Link = g.GetReason()
@@ -229,7 +259,7 @@ func (d *Doctor) ReportedHop(
 		if sh.GetGroup() != g.GetGroup() || sh.GetRegistryType() == "none" || site != "" && sh.GetSite() != site {
 			continue
 		}
-		s := d.Overview.SiteRef(view, sh, ref, raw)
+		s := w.Overview.SiteRef(view, sh, ref, raw)
 		if best == nil || sourceRank(sh, s, g) > sourceRank(best, bestRef, g) {
 			best, bestRef = sh, s
 		}
@@ -238,7 +268,7 @@ func (d *Doctor) ReportedHop(
 		h.Site, h.State, h.Trouble = site, "witness", causes.Witness()
 		return h
 	}
-	setReported(h, best, bestRef, view.Pending(best.GetSite(), ref), d.Overview.Away(best))
+	setReported(h, best, bestRef, view.Pending(best.GetSite(), ref), w.Overview.Away(best))
 	return h
 }
 
@@ -290,14 +320,14 @@ func setReported(
 }
 
 // WhyUnsubscribed explains which group on a route does not subscribe to a ref.
-func (d *Doctor) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *treev1.Trouble {
+func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *treev1.Trouble {
 	for _, g := range route {
-		if !catalog.MayHave(d.Node.Catalog().Access(), g.GetGroup(), ref.Repository) {
+		if !catalog.MayHave(w.Node.Catalog().Access(), g.GetGroup(), ref.Repository) {
 			return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("headquarters does not grant %s to %s",
 				ref.Repository, g.GetGroup()), fmt.Sprintf("ask an administrator of %s to add it to the grants of %s: "+
 				"fanoutctl access apply", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
 		}
-		if !d.Overview.InScope(g.GetGroup(), ref.Repository) {
+		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
 			return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("%s does not subscribe to %s", g.GetGroup(),
 				ref.Repository),
 				fmt.Sprintf("add %s to subscribe.repositories in the configuration of all agents of %s, and "+

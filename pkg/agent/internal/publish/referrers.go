@@ -177,6 +177,18 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 	return err == nil
 }
 
+// ReferrersOf returns the referrers that a ref's record would get if an image were published under it. manifests are
+// those of the image.
+func (p *Publisher) ReferrersOf(
+	ctx context.Context, ref catalog.Ref, digest string, manifests []registry.Manifest,
+) ([]*catalogv1.Descriptor, error) {
+	here, err := p.FindReferrers(ctx, ref, manifests, nil, p.ReferrersLeft(ref, digest))
+	if err != nil {
+		return nil, err
+	}
+	return here.Found, nil
+}
+
 // ReferrersLeft returns how many more referrers fit into the record of a ref if a target is published under
 // it.
 func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
