@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -20,6 +21,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/fanout-io/fanout/internal/ramdisk"
 )
@@ -49,23 +52,34 @@ func TestMain(m *testing.M) {
 		return
 	}
 	flag.Parse()
-	dir, err := os.MkdirTemp("", "fanout-integration-")
-	if err == nil {
-		err = noteSources()
-	}
-	if err == nil {
-		binaries = dir
-		cmd := exec.Command("go", "build", "-ldflags=-w", "-o", dir, "github.com/fanout-io/fanout/cmd/...")
-		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-		err = cmd.Run()
-	}
-	if err != nil {
+	if err := errors.Join(noteSources(), build()); err != nil {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)
 		os.Exit(1)
 	}
-	code := ramdisk.Tests{M: m}.Run()
-	_ = os.RemoveAll(dir)
-	os.Exit(code)
+	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
+	os.Exit(ramdisk.Tests{M: m}.Run())
+}
+
+// plainOnLoopback refuses HTTPS for the registries of the tests. Package remote tries it before each operation,
+// which costs a connection and a key exchange. A test of a registry with TLS brings its own transport.
+type plainOnLoopback struct{ http.RoundTripper }
+
+// RoundTrip implements http.RoundTripper.
+func (p plainOnLoopback) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Scheme == "https" && r.URL.Hostname() == "127.0.0.1" {
+		return nil, http.ErrSchemeMismatch
+	}
+	return p.RoundTripper.RoundTrip(r)
+}
+
+// build builds the programs. They stay after the tests, so that the next run links only those that have changed.
+func build() (err error) {
+	if binaries, err = filepath.Abs("../bin/integration"); err != nil {
+		return err
+	}
+	cmd := exec.Command("go", "build", "-ldflags=-w", "-o", binaries+"/", "github.com/fanout-io/fanout/cmd/...")
+	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+	return cmd.Run()
 }
 
 // noteSources looks at the sources of the programs. Otherwise "go test" would take its earlier result after a change in one:
