@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -147,34 +146,6 @@ func welcomeThen(next func(h *treev1.Hello) *treev1.AttachResponse) func(*treev1
 	}
 }
 
-// noise listens on a port, and responds with bytes that belong to no protocol.
-func noise(t testing.TB, calls *atomic.Int64) (addr string) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = l.Close() })
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				defer c.Close()
-				b := make([]byte, 64<<10)
-				src := newSource()
-				for i := range b {
-					b[i] = byte(src.Int64())
-				}
-				_, _ = c.Write(b)
-				calls.Add(1)
-			}()
-		}
-	}()
-	return l.Addr().String()
-}
-
 // groupSays waits until a site reports its own group as degraded, with the given words.
 func groupSays(t testing.TB, s *site, words ...string) {
 	t.Helper()
@@ -218,100 +189,41 @@ func (s *site) resident() int64 {
 	return 0
 }
 
-func TestParentSendsInvalidMessages(t *testing.T) {
+// TestParentSendsHugeMessages: a child refuses them, and its process does not grow. TestInvalidParent in pkg/agent
+// has the other kinds of invalid messages.
+func TestParentSendsHugeMessages(t *testing.T) {
 	t.Parallel()
 	hq := start(t, spec{name: "hq-a", group: "hq"})["hq-a"]
-	first := push(t, hq, "app/first:1", image(t, 16<<10, 1))
-	entire(t, hq, "app/first", "1", first)
-	for _, c := range []struct {
-		name   string
-		answer func(*treev1.Hello, attachStream) error // nil: noise
-		words  string
-	}{
-		{"closes", func(*treev1.Hello, attachStream) error { return nil }, "the parent ended the stream"},
-		{"hangs", func(_ *treev1.Hello, s attachStream) error { <-s.Context().Done(); return nil }, "no answer"},
-		{"noise", nil, "is not a fanout agent"},
-		{"unwelcome", func(h *treev1.Hello, s attachStream) error {
-			return s.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{Heartbeat: &treev1.Heartbeat{Head: 1 << 60}}})
-		}, "neither a welcome nor a redirect"},
-		{"stranger", func(h *treev1.Hello, s attachStream) error {
-			w := welcome(h)
-			w.GetWelcome().Group = "hq/hunan"
-			return s.Send(w)
-		}, "is not above"},
-		{"circle", func(h *treev1.Hello, s attachStream) error {
-			return s.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{Redirect: &treev1.Redirect{Group: "hq", FabricAddress: "not an address"}}})
-		}, "not an address"},
-		{"crowd", func(h *treev1.Hello, s attachStream) error {
-			w := welcome(h)
-			w.GetWelcome().Parents = &treev1.Parents{Members: make([]*treev1.ParentMember, 5000)}
-			return s.Send(w)
-		}, "5000 parents"},
-		{"backwards", welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
-			r := h.GetPosition().GetRevision()
-			return records(h, 2, &treev1.Records{Records: []*catalogv1.Record{record(r + 2), record(r + 1)}})
-		}), "records come in revision order"},
-		{"beyond", welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
-			return records(h, 1, &treev1.Records{Records: []*catalogv1.Record{record(h.GetPosition().GetRevision() + 5)}})
-		}), "beyond the position's"},
-		{"manifest", welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
-			r := h.GetPosition().GetRevision() + 1
-			return records(h, 1, &treev1.Records{
-				Records:   []*catalogv1.Record{record(r)},
-				Manifests: []*transferv1.Manifest{{MediaType: "application/vnd.oci.image.manifest.v1+json", Digest: record(r).GetTarget().GetDigest(), Content: []byte("{}")}},
-			})
-		}), "a manifest does not match its digest"},
-		{"malformed", welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
-			r := record(h.GetPosition().GetRevision() + 1)
-			r.Repository = "../../etc"
-			return records(h, 1, &treev1.Records{Records: []*catalogv1.Record{r}})
-		}), "repository"},
-		{"huge", welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
-			r := record(h.GetPosition().GetRevision() + 1)
-			r.PublishedBy = strings.Repeat("x", 64<<20)
-			return records(h, 1, &treev1.Records{Records: []*catalogv1.Record{r}})
-		}), "larger than max"},
-		{"nothing", welcomeThen(func(*treev1.Hello) *treev1.AttachResponse { return &treev1.AttachResponse{} }), "after the welcome"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			bad := &invalidParent{answer: c.answer}
-			addr := ""
-			if c.answer == nil {
-				addr = noise(t, &bad.calls)
-			} else {
-				addr = bad.serve(t)
-			}
-			right := newGate(t, hq.fabric)
-			gd := lay(t, hq, spec{name: "gd-" + c.name, group: "hq/" + c.name})
-			gd.parents = []string{addr, right.addr}
-			gd.start()
-			t.Cleanup(gd.stop)
-			entire(t, gd, "app/first", "1", first)
+	first := push(t, hq, "app/web:1", image(t, 16<<10, 1))
+	huge := strings.Repeat("x", 64<<20)
+	bad := &invalidParent{answer: welcomeThen(func(h *treev1.Hello) *treev1.AttachResponse {
+		r := record(h.GetPosition().GetRevision() + 1)
+		r.PublishedBy = huge
+		return records(h, 1, &treev1.Records{Records: []*catalogv1.Record{r}})
+	})}
+	addr, right := bad.serve(t), newGate(t, hq.fabric)
+	gd := lay(t, hq, spec{name: "gd-a", group: "hq/gd"})
+	gd.parents = []string{addr, right.addr}
+	gd.start()
+	t.Cleanup(gd.stop)
+	entire(t, gd, "app/web", "1", first)
 
-			right.set(true)
-			groupSays(t, gd, "not attached to a parent", addr, c.words)
-			before, calls := gd.resident(), bad.calls.Load()
-			more := int64(3)
-			if c.name == "hangs" {
-				more = 1 // each takes ten seconds
-			}
-			eventually(t, "more invalid messages", func() error {
-				if n := bad.calls.Load() - calls; n < more {
-					return fmt.Errorf("asked %d times", n)
-				}
-				return nil
-			})
-			if after := gd.resident(); after > before+48<<20 {
-				t.Errorf("the process grew from %d to %d bytes", before, after)
-			}
-			entire(t, gd, "app/first", "1", first)
-
-			ref := "app/" + c.name
-			second := push(t, hq, ref+":2", image(t, 16<<10, 1))
-			right.set(false)
-			entire(t, gd, ref, "2", second)
-			treeSays(t, hq, gd.name, "synced")
-		})
+	right.set(true)
+	groupSays(t, gd, "not attached to a parent", addr, "larger than max")
+	before, calls := gd.resident(), bad.calls.Load()
+	eventually(t, "more huge messages", func() error {
+		if n := bad.calls.Load() - calls; n < 3 {
+			return fmt.Errorf("asked %d times", n)
+		}
+		return nil
+	})
+	if after := gd.resident(); after > before+48<<20 {
+		t.Errorf("the process grew from %d to %d bytes", before, after)
 	}
+	entire(t, gd, "app/web", "1", first)
+
+	second := push(t, hq, "app/web:2", image(t, 16<<10, 1))
+	right.set(false)
+	entire(t, gd, "app/web", "2", second)
+	treeSays(t, hq, gd.name, "synced")
 }
