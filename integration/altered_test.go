@@ -61,8 +61,8 @@ func (p *proxy) cutAtMarks() *atomic.Int64 {
 
 func (p *proxy) heal() { p.harm.Store(nil) }
 
-// watchful reads everything under a tag at some sites, again and again, until stop is called. Whatever can be
-// read must match its digest.
+// watchful reads everything under a tag at some sites, again and again, until they show the tag or stop is
+// called. Whatever can be read must match its digest.
 func watchful(t testing.TB, repo string, img ggcr.Image, sites ...*site) (stop func()) {
 	t.Helper()
 	layers, err := img.Layers()
@@ -87,6 +87,7 @@ func watchful(t testing.TB, repo string, img ggcr.Image, sites ...*site) (stop f
 					if _, err := s.all(repo, "1"); err != nil {
 						t.Errorf("the tag is shown, but: %v: %s", err, body)
 					}
+					return
 				}
 				<-tick.C
 			}
@@ -115,7 +116,7 @@ func entire(t testing.TB, s *site, repo, tag, digest string) {
 
 func TestAlteredOnTheLink(t *testing.T) {
 	t.Parallel()
-	const size = 3 * mib
+	const size = streams*piece + piece
 	lay := func(t *testing.T) (hq, gd, sz *site, sites map[string]*site) {
 		sites = start(t,
 			spec{name: "hq-a", group: "hq", counted: true}, spec{name: "hq-b", group: "hq", counted: true},

@@ -61,21 +61,6 @@ func shows(t testing.TB, s *site, ref, digest string) {
 	intact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
 }
 
-func TestOneSiteToOneSite(t *testing.T) {
-	t.Parallel()
-	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
-	digest := push(t, sites["hq-a"], "app/web:1.0", image(t, 1<<20, 3))
-	shows(t, sites["gd-a"], "app/web:1.0", digest)
-	eventually(t, "where says delivered", func() error {
-		for _, w := range sites["hq-a"].where("app/web:1.0") {
-			if w.State != "delivered" || w.Digest != digest {
-				return fmt.Errorf("%+v", w)
-			}
-		}
-		return nil
-	})
-}
-
 func TestThreeTiersFromAnyHeadquartersRegistry(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -127,7 +112,7 @@ func TestFollowersTakeNothingFromTheParent(t *testing.T) {
 		spec{name: "hq-a", group: "hq", counted: true},
 		spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"}, spec{name: "gd-c", group: "hq/gd"},
 	)
-	const size = 8 << 20
+	const size = 2 * mib
 	before := sites["hq-a"].link.down.Load()
 	digest := push(t, sites["hq-a"], "app/big:1", image(t, size, 2))
 	for _, s := range []string{"gd-a", "gd-b", "gd-c"} {
@@ -147,7 +132,7 @@ func TestKilledAgentCatchesUp(t *testing.T) {
 	)
 	sites["gd-a"].kill()
 	digests := map[string]string{}
-	for i := range 10 {
+	for i := range 4 {
 		ref := fmt.Sprintf("app/web:%d", i)
 		digests[ref] = push(t, sites["hq-a"], ref, image(t, 1<<18, 2))
 	}

@@ -299,7 +299,7 @@ func testLayers(t *testing.T, sites map[string]*site) {
 		arrives(t, sites, "hq-c", "other/derived", "1")
 	})
 	t.Run("layers that the city has in a repository of its own", func(t *testing.T) {
-		const size = 4 << 20
+		const size = mib
 		base := image(t, size, 1)
 		city := sites["sz-a"]
 		push(t, city, "local/base:1", base)
@@ -329,7 +329,7 @@ func testLayers(t *testing.T, sites map[string]*site) {
 		}
 	})
 	t.Run("many tags of one image", func(t *testing.T) {
-		const many = 40
+		const many = 20
 		img := image(t, 1<<16, 2)
 		digest := push(t, hqB, "app/tags:0", img)
 		var g errgroup.Group

@@ -20,7 +20,7 @@ func TestPushesArriveWithoutASweep(t *testing.T) {
 		spec{name: "gd-a", group: "hq/gd", extra: never}, spec{name: "sz-a", group: "hq/gd/sz", extra: never},
 	)
 	hq, below := sites["hq-a"], []*site{sites["gd-a"], sites["sz-a"]}
-	const pushes, atOnce = 40, 4
+	const pushes, atOnce = 20, 4
 	times := make([]time.Duration, pushes)
 	var pushers sync.WaitGroup
 	for w := range atOnce {

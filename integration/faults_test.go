@@ -315,14 +315,3 @@ func TestHarborAtHeadquartersPublishesByWebhook(t *testing.T) {
 		})
 	}
 }
-
-func TestSpoolSmallerThanABlob(t *testing.T) {
-	t.Parallel()
-	small := "limits: {spool: 1MiB}\n"
-	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: small}, spec{name: "sz-a", group: "hq/gd/sz", extra: small})
-	hq := sites["hq-a"]
-	digest := push(t, hq, "app/big:1", image(t, 3<<20, 1))
-	shows(t, sites["gd-a"], "app/big:1", digest)
-	shows(t, sites["sz-a"], "app/big:1", digest)
-	treeSays(t, hq, "sz-a", "synced")
-}

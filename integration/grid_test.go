@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -254,11 +255,15 @@ func (g *gridTree) methods(grid io.Writer) {
 	}
 	for _, method := range slices.Sorted(maps.Keys(access.Methods)) {
 		fmt.Fprintf(grid, "\n%-42s", strings.TrimPrefix(method, "/fanout."))
+		answers := slices.Repeat([]string{"-"}, len(callers))
+		var asking sync.WaitGroup // all at once, because some methods wait before they answer
 		for i, c := range callers {
-			answer := "-"
 			if connected[i] {
-				answer = answered(g.t, c.conn, method)
+				asking.Go(func() { answers[i] = answered(g.t, c.conn, method) })
 			}
+		}
+		asking.Wait()
+		for _, answer := range answers {
 			fmt.Fprintf(grid, " %-9s", answer)
 		}
 	}

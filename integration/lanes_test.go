@@ -15,7 +15,7 @@ func TestFullLinkDelaysNoControl(t *testing.T) {
 
 	hq.link.throttle(mib / 4) // slow, so that little crosses while a busy machine does other things
 	before := hq.link.down.Load()
-	push(t, hq, "app/big:1", image(t, 24*mib, 1))
+	push(t, hq, "app/big:1", image(t, 12*mib, 1))
 	hq.link.crossing(t, before, mib)
 
 	// The proxy reads 32 KiB at a time and lets a connection send 64 KiB at once, so a few turns of that are
@@ -47,7 +47,7 @@ func TestFullLinkDelaysNoControl(t *testing.T) {
 			t.Errorf("%s: the link carried %d bytes meanwhile, want %d at the most", step.what, crossed, share)
 		}
 	}
-	if n := hq.link.down.Load() - before; n > 20*mib {
+	if n := hq.link.down.Load() - before; n > 10*mib {
 		t.Errorf("the link was free again: %d bytes had crossed", n)
 	}
 }

@@ -112,15 +112,15 @@ func TestBlobsCrossEachLinkOnce(t *testing.T) {
 	hq := sites["hq-a"]
 	// The province's members send a blob twice: to the member that is not the carrier, and to the city.
 	province := func() int64 { return sites["gd-a"].link.down.Load() + sites["gd-b"].link.down.Load() }
-	shared, own := layer(t, 4*mib), layer(t, 2*mib)
-	base := image(t, mib, 1)
+	shared, own := layer(t, streams*piece+piece), layer(t, piece)
+	base := image(t, piece, 1)
 	steps := []struct {
 		what, ref string
 		img       ggcr.Image
 		blobs     int64
 	}{
-		{"a new image", "app/web:1", with(t, base, shared), 5 * mib},
-		{"another that shares layers", "app/web:2", with(t, base, shared, own), 2 * mib},
+		{"a new image", "app/web:1", with(t, base, shared), streams*piece + 2*piece},
+		{"another that shares layers", "app/web:2", with(t, base, shared, own), piece},
 		{"the same under another repository", "app/api:1", with(t, base, shared, own), 0},
 		{"a new manifest over the same layers, elsewhere", "app/other:1", annotated(t, with(t, base, shared, own)), 0},
 	}
@@ -153,12 +153,13 @@ func TestTwoLinksCarryEachBlobOnce(t *testing.T) {
 	)
 	hq, province := sites["hq-a"], sites["gd-a"]
 	first, second := hq.link.down.Load(), province.link.down.Load()
-	shared := layer(t, 6*mib)
-	// Pushed at the same time, so that the transfers of the shared layer overlap.
-	one, two := with(t, image(t, mib, 1), shared), with(t, image(t, mib, 1), shared)
+	shared := layer(t, 2*mib)
+	hq.link.throttle(mib / 4) // until both are pushed, so that the transfers of the shared layer overlap
+	one, two := with(t, image(t, mib/2, 1), shared), with(t, image(t, mib/2, 1), shared)
 	digests := map[string]string{}
 	digests["app/one:1"] = push(t, hq, "app/one:1", one)
 	digests["app/two:1"] = push(t, hq, "app/two:1", two)
+	hq.link.free()
 	for ref, digest := range digests {
 		hq.quiet(ref, digest)
 		for _, s := range sites {
@@ -172,8 +173,8 @@ func TestTwoLinksCarryEachBlobOnce(t *testing.T) {
 	if n := spooled(t, province); n == 0 {
 		t.Error("the province has nothing in its spool")
 	}
-	between(t, "from headquarters to the province", hq.link.down.Load()-first, 8*mib, framed(8*mib))
-	between(t, "from the province to the city", province.link.down.Load()-second, 8*mib, framed(8*mib))
+	between(t, "from headquarters to the province", hq.link.down.Load()-first, 3*mib, framed(3*mib))
+	between(t, "from the province to the city", province.link.down.Load()-second, 3*mib, framed(3*mib))
 }
 
 func TestCityReceivesBeforeProvinceHasHalf(t *testing.T) {
@@ -182,15 +183,15 @@ func TestCityReceivesBeforeProvinceHasHalf(t *testing.T) {
 		spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd", counted: true}, spec{name: "sz-a", group: "hq/gd/sz"},
 	)
 	hq, province := sites["hq-a"], sites["gd-a"]
-	const size = 16 * mib
-	hq.link.throttle(2 * mib)
+	const size = 8 * mib
+	hq.link.throttle(mib)
 	first, second := hq.link.down.Load(), province.link.down.Load()
 	digest := push(t, hq, "app/big:1", image(t, size, 1))
-	province.link.crossing(t, second, 2*mib)
+	province.link.crossing(t, second, mib)
 	if n := hq.link.down.Load() - first; n >= size/2 {
-		t.Errorf("the province had taken %d of %d when the city had 2 MiB", n, size)
+		t.Errorf("the province had taken %d of %d when the city had 1 MiB", n, size)
 	} else {
-		t.Logf("the province had taken %d of %d when the city had 2 MiB", n, size)
+		t.Logf("the province had taken %d of %d when the city had 1 MiB", n, size)
 	}
 	hq.link.free()
 	shows(t, province, "app/big:1", digest)
