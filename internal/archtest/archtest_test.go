@@ -43,7 +43,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/history": 15, "pkg/agent/internal/source": 15,
 	"pkg/agent/internal/deliver": 16, "pkg/agent/internal/publish": 16, "pkg/agent/internal/audit": 16,
 	"pkg/agent/internal/overview": 17, "pkg/agent/internal/rollout": 16, "pkg/agent/internal/upkeep": 16,
-	"pkg/agent/internal/keeper": 17, "pkg/agent/internal/sweep": 17,
+	"pkg/agent/internal/keeper": 17, "pkg/agent/internal/sweep": 17, "pkg/agent/internal/report": 18,
 	"pkg/agent/internal/diagnose":  18,
 	"pkg/agent/internal/promotion": 19,
 	"pkg/agent/internal/admin":     20,

@@ -44,6 +44,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
@@ -60,12 +61,8 @@ import (
 	webpage "github.com/fanout-io/fanout/pkg/web"
 )
 
-const (
-	// reportEvery is the shortest time between two health reports.
-	reportEvery = 200 * time.Millisecond
-	// registryTimeout is how long the registry may take to begin an answer, before it counts as hanging.
-	registryTimeout = 30 * time.Second
-)
+// registryTimeout is how long the registry may take to begin an answer, before it counts as hanging.
+const registryTimeout = 30 * time.Second
 
 // Options are settings that are not in the configuration file.
 type Options struct {
@@ -148,13 +145,12 @@ type Agent struct {
 	webhooks         *upkeep.Webhooks
 	rollouts         *rollout.Runner
 	issuer           *issuer.Service
+	health           *report.Health
 	doctor           *diagnose.Doctor
 	admin            *admin.Parts
 	page             *webpage.Server
 	readers          *readers.Readers // nil: everybody reads the page
 
-	disks    local.Disks   // free space as it is reported
-	started  atomic.Bool   // see Agent.starting
 	reported atomic.Bool   // see Agent.hasReported
 	reloaded work.Nudge    // set by Reload
 	serving  chan struct{} // see Agent.Serving
@@ -265,7 +261,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	})
 	g.Go(func() error { return a.sites.Fetcher.Run(gctx) })
 	g.Go(func() error { a.runWithCatalog(gctx); return nil })
-	g.Go(func() error { a.reportHealth(gctx); return nil })
+	g.Go(func() error { a.health.Run(gctx); return nil })
 	g.Go(func() error { a.follower.FollowRoster(gctx); return nil })
 	g.Go(func() error { a.rollouts.Run(gctx); return nil })
 	g.Go(func() error { a.Events.ReportContacts(gctx, a.Node, a.Config.Group); return nil })

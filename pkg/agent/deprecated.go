@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -40,7 +41,7 @@ func (a *Agent) setReleased() {
 func (a *Agent) AccessOpenSince() time.Time { return a.member.AccessOpenSince(a.Identity) }
 
 // Deprecated: AddNames is internal to the agent.
-func (a *Agent) AddNames(h *treev1.SiteHealth) { a.addNames(h) }
+func (a *Agent) AddNames(h *treev1.SiteHealth) { report.AddNames(h, a.Config) }
 
 // Deprecated: CallerError is internal to the agent.
 func (a *Agent) CallerError(ctx context.Context, ref catalog.Ref, err error) error {

@@ -51,11 +51,3 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		}
 	}
 }
-
-// faultTexts returns the faults for the report of this site.
-func (a *Agent) faultTexts() (out []string) {
-	for _, f := range a.faults.All() {
-		out = append(out, f.Text)
-	}
-	return out
-}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
@@ -56,7 +58,7 @@ func (a *Agent) build() error {
 	}
 	a.buildKeeper()
 	a.setReleased()
-	return errors.Join(a.buildRollouts(promotions), a.buildAdmin(), a.registerMeasures())
+	return errors.Join(a.buildRollouts(promotions), a.buildAdmin(), a.buildReports())
 }
 
 func (a *Agent) spans() spans.Tracer {
@@ -197,4 +199,21 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.page, err = webpage.New(page)
 	return err
+}
+
+// buildReports creates the parts that say how this site is.
+func (a *Agent) buildReports() error {
+	a.health = &report.Health{
+		Version: a.Version, Incarnation: a.Store.Incarnation(), OpenSince: a.RegistryOpenSince, Config: a.Config, Env: a.env,
+		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
+		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
+		Comparing: a.sweeper.Comparing, Faults: a.faults.All, RenewalProblem: a.issuer.Problem,
+	}
+	measures := &report.Measures{
+		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,
+		Checks: a.Checks, Spool: a.Store.Spool(), Existing: a.history.Existing.Images.Load, Spans: a.Tracer.Counts,
+		Lag:          a.overview.Lag,
+		Certificates: map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert},
+	}
+	return measures.Register(a.Metrics, a.Counts)
 }

@@ -104,7 +104,7 @@ func testTreeRateOfNothing(t *testing.T) {
 		return nil
 	})
 	mean := gd.sites.Fetcher.Rate()
-	if h := gd.health(nil, 1, false); mean == 0 || h.GetRate() != 0 {
+	if h := gd.health.Describe(nil, 1, false); mean == 0 || h.GetRate() != 0 {
 		t.Errorf("the mean is %d, and the rate %d", mean, h.GetRate())
 	}
 	waitFor(t, "headquarters reports it", func() error {

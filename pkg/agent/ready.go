@@ -140,7 +140,7 @@ func (a *Agent) checks() map[string]string {
 
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.
 func (a *Agent) hasReported() bool {
-	if !a.reported.Load() && a.started.Load() {
+	if !a.reported.Load() && a.health.Started() {
 		h := overview.FindSite(a.Node.Health(), a.Config.Site)
 		a.reported.Store(h.GetState() != "unknown" && !h.GetStarting())
 	}

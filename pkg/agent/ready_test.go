@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -130,7 +131,7 @@ func testReadyCertificateEnded(t *testing.T) {
 	}
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
 	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
-	secured := &Agent{Config: hq.Config, Identity: src, Node: hq.Node, Checks: local.NewChecks()}
+	secured := &Agent{health: new(report.Health), Config: hq.Config, Identity: src, Node: hq.Node, Checks: local.NewChecks()}
 	says := func() string { return secured.checks()["certificate"] }
 	if got := says(); time.Now().Before(src.NotAfter()) && got != "ok" {
 		t.Errorf("while it is good: %q", got)

@@ -146,8 +146,8 @@ func testUnpublished(t *testing.T) {
 	if c := hq.doctor.CheckPushes(); c.State != diagnose.CheckFail || !strings.Contains(c.Detail, "app/web:1") || c.Fix == "" {
 		t.Errorf("doctor: %v", c)
 	}
-	if n := testutil.CollectAndCount(seen{hq.Agent}, "fanout_unpublished_pushes"); n != 1 {
-		t.Errorf("%d causes are counted", n)
+	if n, err := testutil.GatherAndCount(hq.Metrics, "fanout_unpublished_pushes"); err != nil || n != 1 {
+		t.Errorf("%d causes are counted: %v", n, err)
 	}
 
 	hq.pushBroken("app/new:1")

@@ -21,7 +21,7 @@ var spoken = []string{
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",
 	"reconcile/merge.go", "tree/group_health.go",
-	"agent/health.go", "agent/internal/desired/record.go", "agent/internal/overview/unpublished.go",
+	"agent/internal/report/health.go", "agent/internal/desired/record.go", "agent/internal/overview/unpublished.go",
 	"agent/internal/overview/where.go", "agent/internal/publish/unpublished.go", "agent/internal/refs/unpublished.go",
 	"agent/internal/admin/why.go", "agent/internal/causes/waits.go", "agent/internal/deliver/ahead.go",
 	"agent/internal/deliver/rollout.go", "agent/internal/deliver/sets.go",

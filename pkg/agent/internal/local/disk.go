@@ -1,21 +1,14 @@
 package local
 
 import (
-	"sync"
-	"time"
-
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 )
 
-const (
-	// DiskInterval is the time between two measurements of the free space for the report.
-	DiskInterval = 10 * time.Second
-	// diskSteps is in how many steps free space is reported. Else each line of a log would cause a report,
-	// which crosses all links up to headquarters.
-	diskSteps = 200
-)
+// diskSteps is in how many steps free space is reported. Else each line of a log would cause a report, which crosses
+// all links up to headquarters.
+const diskSteps = 200
 
 // MinFreeSpace is the free space in bytes below which an agent does not work for long.
 const MinFreeSpace = 256 << 20
@@ -24,13 +17,6 @@ const MinFreeSpace = 256 << 20
 func FreeSpace(e *env.Env, dir string) (int64, bool) {
 	free, _, ok := e.DiskSpace(dir)
 	return free, ok
-}
-
-// Disks has the free space on this site's disks as it was last reported.
-type Disks struct {
-	Mu             sync.Mutex
-	Checked        time.Time
-	Spool, Content *treev1.Disk
 }
 
 // DiskOf measures the disk of a folder for the report; nil: its size is not known.

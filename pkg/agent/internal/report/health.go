@@ -1,4 +1,6 @@
-package agent
+// Package report says how this site is: to its group in a health report, and to Prometheus in metrics. It only reads
+// the other parts.
+package report
 
 import (
 	"context"
@@ -6,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -13,28 +16,104 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// reportHealth reports the state of this site to the group whenever it changes, until ctx ends.
-func (a *Agent) reportHealth(ctx context.Context) {
+const (
+	// reportEvery is the shortest time between two health reports.
+	reportEvery = 200 * time.Millisecond
+	// diskInterval is the time between two measurements of the free space.
+	diskInterval = 10 * time.Second
+)
+
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Roster() tree.Roster
+	Replayed() bool
+	Removed() bool
+	RemovedReason() string
+	Estranged() string
+	DiskTrouble() error
+	Report(*treev1.SiteHealth, map[string]*treev1.PendingRef)
+}
+
+// Fetcher knows what this site is fetching. *transfer.Fetcher implements it.
+type Fetcher interface {
+	Active() []transfer.Progress
+	Rate() int64
+}
+
+// Publisher is what a report asks of *publish.Publisher.
+type Publisher interface {
+	PolledAt() time.Time
+	HeldDeletions() int
+	ReportWebhooks(*treev1.SiteHealth)
+}
+
+// Health reports the state of this site to its group.
+type Health struct {
+	Version     string    // of the software
+	Incarnation string    // of the store
+	OpenSince   time.Time // since when everybody can push to the embedded registry; zero: a push needs a login
+	Config      *config.Config
+	Env         *env.Env
+	Identity    *identity.Source // nil without TLS
+	Node        Node
+	Fetcher     Fetcher
+	Publisher   Publisher
+	Desired     *desired.View
+	Refs        *refs.Table
+	Checks      *local.Checks
+	Existing    *history.Existing
+	Explainer   *causes.Explainer
+	Changed     work.Nudge // set when the site has something new to report
+
+	// Comparing reports whether the registry may lack images that are not pending yet.
+	Comparing func() bool
+	// Faults returns the settings that can't do what their author meant.
+	Faults func() []faults.Fault
+	// RenewalProblem returns why this site's certificate is not renewed, or "".
+	RenewalProblem func() string
+
+	started atomic.Bool
+
+	// Only Run uses the rest.
+	measured               time.Time
+	dataDisk, registryDisk *treev1.Disk
+}
+
+// Started reports whether this site has processed what it knew before it was started.
+func (r *Health) Started() bool { return r.started.Load() }
+
+// Run reports the state of this site to the group whenever it changes, until ctx ends.
+func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state, since := "", timestamppb.Now()
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, received := a.starting(), a.sweeper.Comparing(), a.refs.Covers()
-		pending, revision := a.refs.Report()
-		health := a.health(pending, revision, starting)
+		starting, comparing, received := r.starting(), r.Comparing(), r.Refs.Covers()
+		pending, revision := r.Refs.Report()
+		health := r.Describe(pending, revision, starting)
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
@@ -46,13 +125,14 @@ func (a *Agent) reportHealth(ctx context.Context) {
 			state, since = health.GetState(), timestamppb.Now()
 		}
 		health.StateSince = since
-		a.addBlobs(pending)
-		a.Node.Report(health, pending)
+		r.addResources(health)
+		r.addBlobs(pending)
+		r.Node.Report(health, pending)
 		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many refs take time
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.report:
+		case <-r.Changed:
 		case <-tick.C:
 		}
 		if early := time.Until(next); early > 0 && !work.Sleep(ctx, early) {
@@ -62,8 +142,8 @@ func (a *Agent) reportHealth(ctx context.Context) {
 }
 
 // addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.
-func (a *Agent) addBlobs(pending map[string]*treev1.PendingRef) {
-	for _, f := range a.sites.Fetcher.Active() {
+func (r *Health) addBlobs(pending map[string]*treev1.PendingRef) {
+	for _, f := range r.Fetcher.Active() {
 		id := f.Request.Repository + ":" + f.Request.Tag
 		p := pending[id]
 		if p == nil || p.GetBlob() != nil || p.GetState() != "delivering" && p.GetState() != "waiting" {
@@ -77,43 +157,44 @@ func (a *Agent) addBlobs(pending map[string]*treev1.PendingRef) {
 
 // starting reports whether this site has not yet processed what it knew before it was started. It never becomes true
 // again.
-func (a *Agent) starting() bool {
-	if a.started.Load() {
+func (r *Health) starting() bool {
+	if r.started.Load() {
 		return false
 	}
-	if !a.member.Replayed() {
+	if !r.Node.Replayed() {
 		return true
 	}
-	snap := a.Node.Catalog() // after the log was read
-	if snap.Resyncing() == "" && a.refs.Reached() < snap.Position().GetRevision() {
+	snap := r.Node.Catalog() // after the log was read
+	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() {
 		return true
 	}
-	a.started.Store(true)
+	r.started.Store(true)
 	return false
 }
 
-// health returns the report of this site.
-func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, starting bool) *treev1.SiteHealth {
-	state := a.Checks.State()
+// Describe returns the state of this site, given its pending refs.
+func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64, starting bool) *treev1.SiteHealth {
+	state := r.Checks.State()
 	h := &treev1.SiteHealth{
-		Site: a.Config.Site, Group: a.Config.Group, Registry: a.explainer.Address, RegistryType: a.Config.Registry.Type,
-		RegistryOk: a.Registry != nil && state.Err == nil, Revision: revision, Rate: a.sites.Fetcher.Rate(),
-		FabricAddress: a.Config.Fabric.Advertise, Version: a.Version, Incarnation: a.Store.Incarnation(),
-		Starting: starting, RegistryOpen: a.Config.OpenRegistry(), RegistryOpenSince: words.Timestamp(a.RegistryOpenSince),
-		ExistingImages: uint64(a.history.Existing.Images.Load()), ExistingSince: words.Timestamp(a.history.Existing.Since()),
-		Platforms: strings.Fields(a.desired.Platforms.String()),
-		Compared:  words.Timestamp(a.publisher.PolledAt()), Shadow: a.desired.Shadow(),
+		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
+		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.Fetcher.Rate(),
+		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
+		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: words.Timestamp(r.OpenSince),
+		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: words.Timestamp(r.Existing.Since()),
+		Platforms: strings.Fields(r.Desired.Platforms.String()),
+		Compared:  words.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
 	}
-	if len(a.sites.Fetcher.Active()) == 0 {
+	if len(r.Fetcher.Active()) == 0 {
 		h.Rate = 0 // the rate is a mean of the last seconds
 	}
 	if state.Err != nil {
 		h.RegistryFailingSince = words.Timestamp(state.Since)
 	}
-	a.putResources(h)
-	a.publisher.ReportWebhooks(h)
-	a.addNames(h)
-	h.Faults = a.faultTexts()
+	r.Publisher.ReportWebhooks(h)
+	AddNames(h, r.Config)
+	for _, f := range r.Faults() {
+		h.Faults = append(h.Faults, f.Text)
+	}
 	for _, p := range pending {
 		h.BytesLeft += p.GetBytesLeft()
 		if tree.Unpublished(p) {
@@ -127,32 +208,47 @@ func (a *Agent) health(pending map[string]*treev1.PendingRef, revision uint64, s
 			h.AcceptedChanged++
 		}
 	}
-	if !a.setSiteProblem(h, state.Err) && !a.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
-		a.setProgress(h, pending)
+	if !r.setSiteProblem(h, state.Err) && !r.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
+		r.setProgress(h, pending)
 	}
 	return h
 }
 
-// addNames adds registry.names to a report.
-func (a *Agent) addNames(h *treev1.SiteHealth) {
-	for _, r := range a.Config.Registry.Names.List() {
+// addResources adds the disks and the certificate to a report.
+func (r *Health) addResources(h *treev1.SiteHealth) {
+	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
+		r.measured, r.dataDisk = now, local.DiskOf(r.Env, r.Config.DataDir)
+		if r.Config.Registry.Type == "embedded" {
+			r.registryDisk = local.DiskOf(r.Env, r.Config.Registry.Data)
+		}
+	}
+	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
+	if r.Identity != nil {
+		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
+		h.CertificateRenews = r.Config.TLS.Renew && r.RenewalProblem() == ""
+	}
+}
+
+// AddNames adds registry.names to a report.
+func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
+	for _, r := range cfg.Registry.Names.List() {
 		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
 	}
 }
 
 // setSiteProblem sets the state if something is wrong with the site as a whole.
-func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
-	diskErr := a.Node.DiskTrouble()
+func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
+	diskErr := r.Node.DiskTrouble()
 	h.State = "degraded"
 	switch {
-	case a.Node.Removed():
-		h.Reason = a.member.RemovedReason()
-	case a.Node.Estranged() != "":
-		h.Reason = a.Node.Estranged()
-	case a.Registry == nil && diskErr == nil:
+	case r.Node.Removed():
+		h.Reason = r.Node.RemovedReason()
+	case r.Node.Estranged() != "":
+		h.Reason = r.Node.Estranged()
+	case r.Config.Witness() && diskErr == nil:
 		h.State = "witness"
 	case regErr != nil:
-		h.Trouble = a.explainer.ExplainWithError(regErr)
+		h.Trouble = r.Explainer.ExplainWithError(regErr)
 		h.Reason = h.GetTrouble().GetSummary()
 		if e := new(registry.Error); errors.As(regErr, &e) && !e.NextLogin.IsZero() {
 			h.Reason += "; next try at " + clock(e.NextLogin)
@@ -160,10 +256,10 @@ func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 			h.Reason += "; asked again every second"
 		}
 	case diskErr != nil:
-		h.Trouble = a.explainer.ExplainWithError(diskErr)
-		h.Reason = "raft log: " + a.explainer.Summarize(diskErr) + "; written again every second"
-	case !h.GetStarting() && setup.DifferentSetting(a.Config, a.desired) != "":
-		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(a.Config, a.desired) +
+		h.Trouble = r.Explainer.ExplainWithError(diskErr)
+		h.Reason = "raft log: " + r.Explainer.Summarize(diskErr) + "; written again every second"
+	case !h.GetStarting() && setup.DifferentSetting(r.Config, r.Desired) != "":
+		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(r.Config, r.Desired) +
 			"; set it to the same at all members, and restart them"
 	default:
 		return false
@@ -172,7 +268,7 @@ func (a *Agent) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 }
 
 // setPendingProblem sets the state if refs fail, or if something waits for a decision.
-func (a *Agent) setPendingProblem(
+func (r *Health) setPendingProblem(
 	h *treev1.SiteHealth, pending map[string]*treev1.PendingRef, sweepErr error, nextSweep time.Time,
 ) bool {
 	failed := selectRefs(pending, isFailed)
@@ -188,15 +284,15 @@ func (a *Agent) setPendingProblem(
 		h.Reason, h.Trouble = publish.DescribeUnpublished(refused.first, pending[refused.first],
 			refused.n), causes.PendingProblem(pending[refused.first])
 	case sweepErr != nil:
-		h.Reason = "sweep: " + a.explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
-		h.Trouble = a.explainer.ExplainWithError(sweepErr)
+		h.Reason = "sweep: " + r.Explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
+		h.Trouble = r.Explainer.ExplainWithError(sweepErr)
 	case h.GetStarting(): // the catalog may be out of date
 		return false
-	case a.publisher.HeldDeletions() > 0:
+	case r.Publisher.HeldDeletions() > 0:
 		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list'",
-			a.publisher.HeldDeletions())
-	case a.lostPushes() > 0:
-		h.State, h.Reason = "conflict", describeLost(a.lostPushes())
+			r.Publisher.HeldDeletions())
+	case r.lostPushes() > 0:
+		h.State, h.Reason = "conflict", describeLost(r.lostPushes())
 	default:
 		return false
 	}
@@ -204,14 +300,14 @@ func (a *Agent) setPendingProblem(
 }
 
 // setProgress sets the state if nothing is wrong.
-func (a *Agent) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
+func (r *Health) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
 	publishing := selectRefs(pending,
 		func(p *treev1.PendingRef) bool { return p.GetState() == refs.Unpublished })
 	drifted := selectRefs(pending, func(p *treev1.PendingRef) bool { return p.GetState() == "drifted" })
 	todo := selectRefs(pending, func(p *treev1.PendingRef) bool {
 		return !slices.Contains([]string{refs.Unpublished, "drifted", "accepted", "held"}, p.GetState())
 	})
-	head := a.Node.Roster().Head
+	head := r.Node.Roster().Head
 	switch {
 	case h.GetStarting():
 		h.State, h.Reason = "unknown", "the agent has just started, and reads the log of its group"
@@ -275,9 +371,9 @@ func describeDrift(s selection, p *treev1.PendingRef) string {
 }
 
 // lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
-func (a *Agent) lostPushes() (n int) {
-	for c := range a.Node.Catalog().AllConflicts() {
-		if c.GetSite() == a.Config.Site {
+func (r *Health) lostPushes() (n int) {
+	for c := range r.Node.Catalog().AllConflicts() {
+		if c.GetSite() == r.Config.Site {
 			n++
 		}
 	}

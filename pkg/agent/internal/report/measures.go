@@ -1,4 +1,4 @@
-package agent
+package report
 
 import (
 	"cmp"
@@ -10,40 +10,79 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// Group is what the metrics read of this site's group. *member.Member implements it.
+type Group interface {
+	Catalog() *catalog.Snapshot
+	Roster() tree.Roster
+	Health(...catalog.Ref) tree.HealthView
+	Replayed() bool
+	IsRoot() bool
+	Term() uint64
+}
+
+// Measures collects the metrics that are computed when they are read.
+type Measures struct {
+	Version  string // of the software
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Node     Group
+	Refs     *refs.Table
+	Checks   *local.Checks
+	Spool    *store.Spool
+
+	// Certificates returns those of the other listeners, by their label. A function or its result may be nil.
+	Certificates map[string]func() *tls.Certificate
+	// Existing returns the number of images that were in the registry before the agent.
+	Existing func() int64
+	// Spans returns how many spans have ended, and how many of them were sent.
+	Spans func() (ended, sent uint64)
+	// Lag returns how long a site has lacked the oldest change that it lacks.
+	Lag func(*treev1.SiteHealth) time.Duration
+}
+
+// Register registers these metrics, the counts of the other parts, and the metrics of the process.
+func (m *Measures) Register(to prometheus.Registerer, counts *metrics.Counts) error {
+	if err := m.rememberSuccess(counts.LastSuccess); err != nil {
+		return err
+	}
+	all := append(counts.Collectors(), collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.buildInfo(), m)
+	for _, c := range all {
+		if err := to.Register(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // rememberSuccess sets the time of the last delivery, from before this start.
-func (a *Agent) rememberSuccess() error {
+func (m *Measures) rememberSuccess(lastSuccess prometheus.Gauge) error {
 	var last time.Time
-	err := a.refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
+	err := m.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		if r := st.Receipt; r != nil && r.At.After(last) {
 			last = r.At
 		}
 		return true
 	})
 	if !last.IsZero() {
-		a.Counts.LastSuccess.Set(float64(last.UnixNano()) / float64(time.Second))
+		lastSuccess.Set(float64(last.UnixNano()) / float64(time.Second))
 	}
 	return err
-}
-
-func (a *Agent) registerMeasures() error {
-	if err := a.rememberSuccess(); err != nil {
-		return err
-	}
-	all := append(a.Counts.Collectors(), collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), a.buildInfo(), seen{a})
-	for _, c := range all {
-		if err := a.Metrics.Register(c); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 var (
@@ -100,10 +139,8 @@ var (
 var pendingStates = []string{"waiting", "delivering", "failed", "held", "drifted", "accepted",
 	refs.Unpublished}
 
-// seen collects metrics that are computed when they are read.
-type seen struct{ a *Agent }
-
-func (s seen) Describe(ch chan<- *prometheus.Desc) {
+// Describe implements prometheus.Collector.
+func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
@@ -114,10 +151,11 @@ func (s seen) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-func (s seen) Collect(ch chan<- prometheus.Metric) {
-	s.own(ch)
-	if s.a.Node.IsRoot() {
-		s.below(ch)
+// Collect implements prometheus.Collector.
+func (m *Measures) Collect(ch chan<- prometheus.Metric) {
+	m.own(ch)
+	if m.Node.IsRoot() {
+		m.below(ch)
 	}
 }
 
@@ -140,30 +178,29 @@ func tally[T any](all iter.Seq[T], of func(T) bool) (n float64) {
 }
 
 // own sends the metrics of this agent.
-func (s seen) own(ch chan<- prometheus.Metric) {
-	a := s.a
-	used, limit := a.Store.Spool().Usage()
+func (m *Measures) own(ch chan<- prometheus.Metric) {
+	used, limit := m.Spool.Usage()
 	gauge(ch, descSpoolUsed, float64(used))
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
-		float64(a.Store.Spool().Counters().EvictedBytes))
-	if left, ok := local.FreeSpace(a.env, a.Config.DataDir); ok {
+		float64(m.Spool.Counters().EvictedBytes))
+	if left, ok := local.FreeSpace(m.Env, m.Config.DataDir); ok {
 		gauge(ch, descDiskFree, float64(left), "data")
 	}
-	if a.Embedded != nil {
-		if left, ok := local.FreeSpace(a.env, a.Config.Registry.Data); ok {
+	if m.Config.Registry.Type == "embedded" {
+		if left, ok := local.FreeSpace(m.Env, m.Config.Registry.Data); ok {
 			gauge(ch, descDiskFree, float64(left), "registry")
 		}
 	}
-	if a.Registry != nil {
-		gauge(ch, descRegistryUp, flag(a.Checks.State().Err == nil))
+	if !m.Config.Witness() {
+		gauge(ch, descRegistryUp, flag(m.Checks.State().Err == nil))
 	}
-	if a.Identity != nil {
-		gauge(ch, descCertificate, float64(a.Identity.NotAfter().Unix()), "fabric")
-		gauge(ch, descCertificate, float64(a.Identity.AuthorityNotAfter().Unix()), "authority")
-		gauge(ch, descCertLifetime, a.Identity.Lifetime().Seconds(), "fabric")
+	if m.Identity != nil {
+		gauge(ch, descCertificate, float64(m.Identity.NotAfter().Unix()), "fabric")
+		gauge(ch, descCertificate, float64(m.Identity.AuthorityNotAfter().Unix()), "authority")
+		gauge(ch, descCertLifetime, m.Identity.Lifetime().Seconds(), "fabric")
 	}
-	for name, cert := range map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert} {
+	for name, cert := range m.Certificates {
 		if cert == nil {
 			continue
 		}
@@ -172,7 +209,7 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
 	}
-	pending, _ := a.refs.Report()
+	pending, _ := m.Refs.Report()
 	byState, byCause := map[string]int{}, map[string]int{}
 	for _, p := range pending {
 		if p.GetState() == refs.Unpublished {
@@ -190,23 +227,23 @@ func (s seen) own(ch chan<- prometheus.Metric) {
 	for cause, n := range byCause {
 		gauge(ch, descUnpublished, float64(n), cause)
 	}
-	ended, sent := a.Tracer.Counts()
+	ended, sent := m.Spans()
 	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
-	gauge(ch, descTerm, float64(a.Node.Term()))
-	gauge(ch, descHasRoot, flag(a.Node.Roster().Root != ""))
-	if a.Config.Headquarters() && a.member.Replayed() { // else a restart would end alerts
-		snap := a.Node.Catalog()
+	gauge(ch, descTerm, float64(m.Node.Term()))
+	gauge(ch, descHasRoot, flag(m.Node.Roster().Root != ""))
+	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
+		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, tally(snap.AllConflicts(), func(*catalogv1.Conflict) bool { return true }))
-		gauge(ch, descExisting, float64(a.history.Existing.Images.Load()))
+		gauge(ch, descExisting, float64(m.Existing()))
 		gauge(ch, descDeletions, tally(snap.AllDeletions(), (*catalogv1.Deletion).GetHeld))
 	}
 }
 
 // below sends what a root knows of the sites of its group and below.
-func (s seen) below(ch chan<- prometheus.Metric) {
-	head := s.a.Node.Roster().Head
-	view := s.a.Node.Health()
+func (m *Measures) below(ch chan<- prometheus.Metric) {
+	head := m.Node.Roster().Head
+	view := m.Node.Health()
 	for _, h := range view.Sites {
 		group, site := h.GetGroup(), h.GetSite()
 		state := h.GetState()
@@ -225,7 +262,7 @@ func (s seen) below(ch chan<- prometheus.Metric) {
 			lag = head - h.GetRevision()
 		}
 		gauge(ch, descSiteLag, float64(lag), group, site)
-		gauge(ch, descSiteLagTime, s.a.overview.Lag(h).Seconds(), group, site)
+		gauge(ch, descSiteLagTime, m.Lag(h).Seconds(), group, site)
 		gauge(ch, descSiteLeft, float64(h.GetBytesLeft()), group, site)
 		gauge(ch, descSitePending, float64(overview.OpenRefs(h)+h.GetPendingAccepted()), group, site)
 		gauge(ch, descSiteAccepted, float64(h.GetAcceptedMissing()), group, site, "missing")
@@ -233,10 +270,10 @@ func (s seen) below(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (a *Agent) buildInfo() prometheus.Collector {
+func (m *Measures) buildInfo() prometheus.Collector {
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "fanout_build_info", Help: "1, with the version of the agent.",
-		ConstLabels: prometheus.Labels{"version": a.Version},
+		ConstLabels: prometheus.Labels{"version": m.Version},
 	})
 	info.Set(1)
 	return info
