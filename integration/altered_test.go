@@ -77,7 +77,7 @@ func watchful(t testing.TB, repo string, img ggcr.Image, sites ...*site) (stop f
 	var wg sync.WaitGroup
 	for _, s := range sites {
 		wg.Go(func() {
-			tick := time.NewTicker(20 * time.Millisecond)
+			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
 			for ctx.Err() == nil {
 				if _, _, err := s.read(repo, "blobs", digest.String()); err != nil && strings.Contains(err.Error(), "has content") {

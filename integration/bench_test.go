@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -135,11 +136,22 @@ func BenchmarkOneHop(b *testing.B) {
 }
 
 func head(t testing.TB, s *site, ref, digest string) error {
-	d, err := remote.Head(reference(t, s, ref))
-	if err == nil && d.Digest.String() != digest {
-		err = fmt.Errorf("it shows %s", d.Digest)
+	r := reference(t, s, ref)
+	url := "http://" + s.reg + "/v2/" + r.Context().RepositoryStr() + "/manifests/" + r.Identifier()
+	req, err := http.NewRequest(http.MethodHead, url, nil) // package remote would need two requests
+	if err != nil {
+		return err
 	}
-	return err
+	req.Header.Set("Accept", everyManifest)
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if got := resp.Header.Get("Docker-Content-Digest"); resp.StatusCode != http.StatusOK || got != digest {
+		return fmt.Errorf("it answers %s and shows %q", resp.Status, got)
+	}
+	return nil
 }
 
 // BenchmarkCutThrough sends one layer through three tiers over links of a fixed rate. At best, this takes as

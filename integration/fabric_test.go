@@ -367,7 +367,7 @@ func eventually(t testing.TB, what string, check func() error) {
 func within(t testing.TB, limit time.Duration, what string, check func() error) {
 	t.Helper()
 	deadline := time.Now().Add(limit)
-	for pause := 10 * time.Millisecond; ; pause = min(pause*5/4, 100*time.Millisecond) {
+	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, 200*time.Millisecond) {
 		began := time.Now()
 		err := check()
 		if err == nil {
