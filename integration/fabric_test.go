@@ -56,6 +56,10 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)
 		os.Exit(1)
 	}
+	if testing.Short() {
+		// Dozens of processes share the cores. With one thread each, they need a tenth less processor time.
+		_ = os.Setenv("GOMAXPROCS", "1")
+	}
 	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
 	os.Exit(ramdisk.Tests{M: m}.Run())
 }
