@@ -61,7 +61,9 @@ func TestMain(m *testing.M) {
 		_ = os.Setenv("GOMAXPROCS", "1")
 	}
 	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
-	os.Exit(ramdisk.Tests{M: m}.Run())
+	code := ramdisk.Tests{M: m}.Run()
+	_ = os.RemoveAll(binaries)
+	os.Exit(code)
 }
 
 // plainOnLoopback refuses HTTPS for the registries of the tests. Package remote tries it before each operation,
@@ -76,14 +78,19 @@ func (p plainOnLoopback) RoundTrip(r *http.Request) (*http.Response, error) {
 	return p.RoundTripper.RoundTrip(r)
 }
 
-// build builds the programs. They stay after the tests, so that the next run links only those that have changed.
+// build builds the programs. They stay in bin, so that the next run links only those that have changed. The tests
+// use copies, which another run cannot replace.
 func build() (err error) {
-	if binaries, err = filepath.Abs("../bin/integration"); err != nil {
+	const kept = "../bin/integration/"
+	cmd := exec.Command("go", "build", "-ldflags=-w", "-o", kept, "github.com/fanout-io/fanout/cmd/...")
+	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+	if err := cmd.Run(); err != nil {
 		return err
 	}
-	cmd := exec.Command("go", "build", "-ldflags=-w", "-o", binaries+"/", "github.com/fanout-io/fanout/cmd/...")
-	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-	return cmd.Run()
+	if binaries, err = os.MkdirTemp("", "fanout-integration-"); err != nil {
+		return err
+	}
+	return os.CopyFS(binaries, os.DirFS(kept))
 }
 
 // noteSources looks at the sources of the programs. Otherwise "go test" would take its earlier result after a change in one:
