@@ -56,10 +56,6 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)
 		os.Exit(1)
 	}
-	if testing.Short() {
-		// Dozens of processes share the cores. With one thread each, they need a tenth less processor time.
-		_ = os.Setenv("GOMAXPROCS", "1")
-	}
 	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
 	code := ramdisk.Tests{M: m}.Run()
 	_ = os.RemoveAll(binaries)
