@@ -1,0 +1,199 @@
+package agent_test
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// refusal is an error response of a registry, with the words that must be reported for it.
+type refusal struct {
+	name  string
+	fault harbortest.Fault
+	words []string
+}
+
+// refusals returns the errors with which a registry may respond to a step of a delivery.
+func refusals() []refusal {
+	var all []refusal
+	for _, f := range []harbortest.Fault{
+		{Status: 401, Code: "UNAUTHORIZED", Message: "the robot has expired"},
+		{Status: 403, Code: "DENIED", Message: "the policy forbids it"},
+		{Status: 404, Code: "NAME_UNKNOWN", Message: "no such place"},
+		{Status: 413, Code: "SIZE_INVALID", Message: "more than the proxy takes"},
+		{Status: 429, Code: "TOOMANYREQUESTS", Message: "slow down", RetryAfter: "4"},
+		{Status: 500, Code: "UNKNOWN", Message: "the database is down"},
+	} {
+		all = append(all, refusal{fmt.Sprint(f.Status), f, []string{fmt.Sprint(f.Status), f.Code, f.Message}})
+	}
+	all[4].words = append(all[4].words, "retry after 4s")
+	return append(all, refusal{"hang", harbortest.Fault{Hang: true}, []string{"the registry hangs"}})
+}
+
+// strikes records when a fault occurred.
+type strikes struct {
+	mu sync.Mutex
+	at []time.Time
+}
+
+func (s *strikes) noting(match func(*http.Request) bool) func(*http.Request) bool {
+	return func(r *http.Request) bool {
+		if !match(r) {
+			return false
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.at = append(s.at, time.Now())
+		return true
+	}
+}
+
+// again waits for a request that came at least d after the first one.
+func (s *strikes) again(t *testing.T, d time.Duration) []time.Time {
+	t.Helper()
+	var at []time.Time
+	eventually(t, "a second attempt", func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if at = s.at; len(at) < 2 || at[len(at)-1].Sub(at[0]) < d {
+			return fmt.Errorf("%d requests", len(at))
+		}
+		return nil
+	})
+	return at
+}
+
+// pauses fails the test unless a site waits for at least d after each attempt to deliver a ref that was refused with
+// Retry-After. Its log tells attempts apart, each of which has several requests.
+func (s *site) pauses(ref string, d time.Duration) {
+	s.t.Helper()
+	found := false
+	for line := range strings.Lines(s.log.String()) {
+		var x struct {
+			Ref, Error string
+			Retry      time.Duration `json:"retry_in"`
+		}
+		if json.Unmarshal([]byte(line), &x) != nil || x.Ref != ref || x.Retry == 0 || !strings.Contains(x.Error, "retry after") {
+			continue
+		}
+		if found = true; x.Retry < d {
+			s.t.Errorf("asks again after %s, in spite of Retry-After: %s", x.Retry, d)
+		}
+	}
+	if !found {
+		s.t.Errorf("%s has logged no refusal of %s", s.name, ref)
+	}
+}
+
+// failsWith wants a failure whose reason contains all words, and that is tried again.
+func failsWith(words ...string) func(view.Site) error {
+	return func(w view.Site) error {
+		waits := w.State == "failed" && w.NextAttempt != nil
+		again := w.State == "delivering" && w.NextAttempt == nil // the next attempt has begun, and the registry hangs
+		if !waits && !again || w.Attempts == 0 {
+			return errors.New("it has not failed")
+		}
+		return says(w.Reason, words...)
+	}
+}
+
+// TestRefusalsByPlace: the registry of a province refuses each step of a delivery with each error: reads,
+// uploads, manifests.
+func TestRefusalsByPlace(t *testing.T) {
+	t.Parallel()
+	for _, p := range []struct {
+		name, path string
+		methods    []string
+	}{
+		{"read", "", []string{http.MethodHead, http.MethodGet}},
+		{"upload", "", []string{http.MethodPost}},
+		{"bytes", "blobs/uploads/", []string{http.MethodPatch, http.MethodPut}},
+		{"manifest", "manifests/", []string{http.MethodPut}},
+	} {
+		t.Run(p.name, func(t *testing.T) {
+			outside(t, func(t *testing.T) { testRefusalsAt(t, p.name, p.path, p.methods) })
+		})
+	}
+}
+
+func testRefusalsAt(t *testing.T, place, path string, methods []string) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+	hq, gd := sites["hq-a"], sites["gd-a"]
+	for _, r := range refusals() {
+		if place == "read" && r.name == "404" {
+			continue // to a read, this says that the tag does not exist yet
+		}
+		repo := place + "-" + r.name
+		ref, fault, seen := repo+"/app:1", r.fault, &strikes{}
+		fault.Match = seen.noting(func(r *http.Request) bool {
+			return slices.Contains(methods, r.Method) && strings.Contains(r.URL.Path, "/v2/"+repo+"/app/"+path)
+		})
+		remove := sync.OnceFunc(gd.faulty.AddFault(fault))
+		t.Cleanup(remove)
+		digest := hq.push(ref, image(4<<10, 1))
+		begin := time.Now()
+		gd.shows(repo+"/other:1", hq.push(repo+"/other:1", image(1<<10, 1)))
+		if took := time.Since(begin); took > 20*time.Second {
+			t.Errorf("%s: another repository's image was held up for %s", r.name, took)
+		}
+		hq.where(ref, gd.name, failsWith(r.words...))
+		hq.treeSays(gd.name, "degraded", append([]string{ref + ": "}, r.words...)...)
+		if fault.RetryAfter != "" {
+			seen.again(t, 4*time.Second)
+			gd.pauses(ref, 4*time.Second)
+		}
+		remove()
+		gd.shows(ref, digest)
+		hq.treeSays(gd.name, "synced")
+	}
+}
+
+// TestRefusalsOnListing: the registry of headquarters refuses to list its repositories, or the tags of one,
+// with each error.
+func TestRefusalsOnListing(t *testing.T) {
+	t.Parallel()
+	for place, path := range map[string]string{"repositories": "/v2/_catalog", "tags": "/v2/app/a/tags/list"} {
+		t.Run(place, func(t *testing.T) { outside(t, func(t *testing.T) { testRefusalsOnListing(t, place, path) }) })
+	}
+}
+
+func testRefusalsOnListing(t *testing.T, place, path string) {
+	sites := start(t, spec{name: "hq-a", group: "hq", fake: true, extra: "sweep: {interval: 1s}\n"},
+		spec{name: "gd-a", group: "hq/gd"})
+	hq, gd := sites["hq-a"], sites["gd-a"]
+	gd.shows("app/a:first", hq.push("app/a:first", image(1<<10, 1)))
+	for _, r := range refusals() {
+		if place == "tags" && r.name == "404" {
+			continue // which says that it has no tags left
+		}
+		fault, seen := r.fault, &strikes{}
+		fault.Match = seen.noting(harbortest.On(http.MethodGet, path))
+		remove := sync.OnceFunc(hq.faulty.AddFault(fault))
+		t.Cleanup(remove)
+		digest := hq.push("app/a:"+r.name, image(1<<10, 1))
+		hq.treeSays("hq-a", "degraded", append([]string{"sweep: ", "next attempt"}, r.words...)...)
+		if place == "tags" { // the next repositories are still checked
+			gd.shows("app/b:"+r.name, hq.push("app/b:"+r.name, image(1<<10, 1)))
+		}
+		if fault.RetryAfter != "" && place == "repositories" {
+			at := seen.again(t, 4*time.Second)
+			for i := range at[1:] {
+				if gap := at[i+1].Sub(at[i]); gap > 500*time.Millisecond && gap < 4*time.Second {
+					t.Errorf("asked again after %s, in spite of Retry-After: 4s", gap)
+				}
+			}
+		}
+		remove()
+		gd.shows("app/a:"+r.name, digest)
+		hq.treeSays("hq-a", "synced")
+	}
+}
