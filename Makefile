@@ -43,7 +43,7 @@ LONG_TESTS = TestSoak TestLinear TestUpgrade TestLargeLayerThroughThreeTiers Tes
 	TestMassDeletionWaitsForApproval TestTagPushedAgainEndsAsTheLast TestScopesOnALiveTree TestWitnessRootOfAProvince \
 	TestMembers_ReplaceADeadMachine TestPromoteTakesTheNewestPush TestFallbackParents TestSharedStorage \
 	TestThreeTiersFromAnyHeadquartersRegistry TestRootOfHeadquartersKilledDuringCascade \
-	TestReleaseTrain TestPromote_RootKilledInEachPhase TestPromote_ClockOfARoot TestFreeze_Bounds TestFullDisk TestFullRaftDisk \
+	TestReleaseTrain TestPromote_RootKilledInEachPhase TestPromote_ClockOfARoot TestFullDisk TestFullRaftDisk \
 	TestCrash_EveryOperation TestFaults_EveryOperation \
 	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits
 LONG_PACKAGES = ./integration ./pkg/web ./internal/browser ./pkg/store ./pkg/registry

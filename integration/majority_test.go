@@ -54,7 +54,7 @@ func TestMajorityLostForGood(t *testing.T) {
 		t.Parallel()
 		sites := start(t, spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd", registry: true}, spec{name: "gd-b", group: "hq/gd", registry: true})
 		hq, a, b := sites["hq-a"], sites["gd-a"], sites["gd-b"]
-		digest := push(t, hq, "app/web:1", image(t, mib, 2))
+		digest := push(t, hq, "app/web:1", image(t, 4*chatter, 2))
 		hq.quiet("app/web:1", digest)
 		loseTheDisk(t, b, a)
 		before := hq.link.down.Load()
@@ -70,7 +70,7 @@ func TestMajorityLostForGood(t *testing.T) {
 		t.Parallel()
 		sites := start(t, spec{name: "hq-a", group: "hq", registry: true, counted: true}, spec{name: "hq-b", group: "hq", registry: true, counted: true}, spec{name: "gd-a", group: "hq/gd", registry: true})
 		a, b, gd := sites["hq-a"], sites["hq-b"], sites["gd-a"]
-		digest := push(t, a, "app/web:1", image(t, mib, 2))
+		digest := push(t, a, "app/web:1", image(t, 4*chatter, 2))
 		a.quiet("app/web:1", digest)
 		loseTheDisk(t, b, a)
 		saved := filepath.Join(t.TempDir(), "catalog")

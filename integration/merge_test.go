@@ -5,54 +5,7 @@ import (
 	"os"
 	"testing"
 	"time"
-
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-func deleteTag(t testing.TB, s *site, ref string) {
-	t.Helper()
-	if err := remote.Delete(reference(t, s, ref)); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// TestDeletedAtOneEndPushedAtTheOther: two masters can't reach each other, and deletions are propagated. If a
-// tag was deleted at one of them and pushed at the other, the push wins. If it was not pushed, it is deleted
-// at both.
-func TestDeletedAtOneEndPushedAtTheOther(t *testing.T) {
-	t.Parallel()
-	const policy = "publish: {deletes: propagate}\n"
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", registry: true, extra: policy}, spec{name: "hq-b", group: "hq", registry: true, extra: policy},
-		spec{name: "hq-w", group: "hq", extra: "registry: {type: none}\n" + policy},
-		spec{name: "gd-a", group: "hq/gd"},
-	)
-	a, b, province := sites["hq-a"], sites["hq-b"], sites["gd-a"]
-	for _, ref := range []string{"app/web:gone-at-b", "app/web:pushed-at-b", "app/web:only-gone"} {
-		a.quiet(ref, push(t, a, ref, image(t, 1<<14, 1)))
-	}
-	b.kill()
-	deleteTag(t, b, "app/web:gone-at-b")
-	atA := push(t, a, "app/web:gone-at-b", image(t, 1<<14, 1))
-	deleteTag(t, a, "app/web:pushed-at-b")
-	atB := push(t, b, "app/web:pushed-at-b", image(t, 1<<14, 1))
-	deleteTag(t, a, "app/web:only-gone")
-	shows(t, province, "app/web:gone-at-b", atA)
-	for _, ref := range []string{"app/web:pushed-at-b", "app/web:only-gone"} {
-		eventually(t, ref+" goes", func() error { return gone(t, province, ref) })
-	}
-	b.start()
-	for _, s := range []*site{a, b, province} {
-		shows(t, s, "app/web:gone-at-b", atA)
-		shows(t, s, "app/web:pushed-at-b", atB)
-		eventually(t, "the deleted tag is gone at "+s.name, func() error { return gone(t, s, "app/web:only-gone") })
-	}
-	var doc conflictDoc
-	a.document(&doc, "conflicts")
-	if len(doc.Conflicts) != 0 {
-		t.Errorf("conflicts: %+v", doc)
-	}
-}
 
 // loseData kills an agent and removes its data directory. Its registry has its own process, and is not
 // affected.

@@ -31,7 +31,7 @@ func TestOtherNamesAtASite(t *testing.T) {
 		spec{name: "sz-a", group: "hq/gd/sz", extra: often},
 	)
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	app := push(t, hq, "library/team/app:1", image(t, 1<<20, 2))
+	app := push(t, hq, "library/team/app:1", image(t, 1<<12, 2))
 	shows(t, gd, "mirror/team/app:1", app)
 	shows(t, sz, "library/team/app:1", app)
 	eventually(t, "where names the image as it is in the registry", func() error {
@@ -70,7 +70,7 @@ func TestOtherNamesAtASite(t *testing.T) {
 	shows(t, gd, "mirror/team/app:1", other)
 
 	// Other rules.
-	web := push(t, hq, "library/web:1", image(t, 1<<20, 2))
+	web := push(t, hq, "library/web:1", image(t, 1<<12, 2))
 	shows(t, gd, "mirror/web:1", web)
 	gd.stop()
 	gd.extra = strings.Replace(gd.extra, `as: "mirror/**"`, `as: "mirror/library/**"`, 1)

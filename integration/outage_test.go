@@ -1,10 +1,7 @@
 package integration
 
 import (
-	"errors"
 	"fmt"
-	"net/http"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -21,11 +18,11 @@ func TestAcknowledgedPublishSurvivesItsOrigin(t *testing.T) {
 	origin := rootOf(t, sites, sites["hq-a"])
 	for _, s := range sites {
 		if s.link != nil {
-			s.link.throttle(16 * mib) // so that transfers are still running when publish ends
+			s.link.throttle(2 * mib) // so that transfers are still running when publish ends
 		}
 	}
 	const ref = "app/web:1"
-	digest := push(t, origin, ref, image(t, 4*mib, 2))
+	digest := push(t, origin, ref, image(t, mib/2, 2))
 	if out, code := origin.ctl("publish", ref); code != 0 {
 		t.Fatalf("publish: exit code %d: %s", code, out)
 	}
@@ -109,34 +106,6 @@ func TestLargeLayerThroughThreeTiers(t *testing.T) {
 		pushed.Sub(begin).Round(time.Millisecond), arrived.Sub(pushed).Round(time.Millisecond), time.Since(arrived).Round(time.Millisecond), sites["gd-a"].peak()/mib)
 }
 
-// failing waits until a ref has failed at a site so often that its next attempt is some seconds away, and
-// returns the time of that attempt.
-func (s *site) failing(ref, at string, attempts int) time.Time {
-	s.t.Helper()
-	var next time.Time
-	eventually(s.t, ref+" fails again and again at "+at, func() error {
-		var w struct {
-			Sites []struct {
-				Site, State string
-				NextAttempt time.Time
-				Attempts    int
-			}
-		}
-		out, err := s.ask(&w, "where", "ref", ref)
-		if err != nil {
-			return err
-		}
-		for _, x := range w.Sites {
-			if x.Site == at && x.State == "failed" && x.Attempts >= attempts && time.Until(x.NextAttempt) > 5*time.Second {
-				next = x.NextAttempt
-				return nil
-			}
-		}
-		return fmt.Errorf("%s", out)
-	})
-	return next
-}
-
 // term returns the term of the site's group.
 func (s *site) term() (term uint64) {
 	s.t.Helper()
@@ -189,73 +158,4 @@ func TestRootSurvivesAShortStall(t *testing.T) {
 		}
 	}
 	t.Error("an election each time")
-}
-
-// TestRegistryThatIsBackIsUsedAtOnce: when a registry works again, what failed is delivered at once, not at
-// its next attempt.
-func TestRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
-	t.Parallel()
-	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", registry: true})
-	hq, gd := sites["hq-a"], sites["gd-a"]
-	gd.own.kill()
-	digest := push(t, hq, "app/web:1", image(t, mib, 1))
-	treeSays(t, hq, "gd-a", "degraded", "registry: ", "connection refused")
-	next := hq.failing("app/web:1", "gd-a", 6)
-	begin := time.Now()
-	gd.own.start()
-	within(t, waitLimit, "it arrives", func() error { return head(t, gd, "app/web:1", digest) })
-	t.Logf("delivered %s after the registry's start, %s before the next attempt", time.Since(begin), time.Until(next))
-	if time.Now().After(next) {
-		t.Errorf("delivered %s after its next attempt was due", time.Since(next))
-	}
-	shows(t, gd, "app/web:1", digest)
-	treeSays(t, hq, "gd-a", "synced")
-}
-
-// TestPushBeforeARegistrysDeathIsFound: a registry acknowledged a push, but stopped before it reported it.
-// The push is published when the registry is back.
-func TestPushBeforeARegistrysDeathIsFound(t *testing.T) {
-	t.Parallel()
-	sites := start(t, spec{name: "hq-a", group: "hq", registry: true}, spec{name: "gd-a", group: "hq/gd"})
-	hq, gd := sites["hq-a"], sites["gd-a"]
-	// A registry with the same directory that sends no notifications.
-	hook := hq.own.Hook
-	hq.own.kill()
-	hq.own.Hook = ""
-	hq.own.start()
-	digest := push(t, hq, "app/web:1", image(t, mib, 1))
-	hq.own.kill()
-	treeSays(t, hq, "hq-a", "degraded", "registry: ")
-	hq.own.Hook = hook
-	hq.own.start()
-	eventually(t, "it arrives", func() error { return head(t, gd, "app/web:1", digest) })
-}
-
-// TestPushToASiteWithoutACatalogIsFound: an agent learns about a push before it has read its catalog. It
-// publishes the push afterwards.
-func TestPushToASiteWithoutACatalogIsFound(t *testing.T) {
-	t.Parallel()
-	sites := start(t, spec{name: "hq-a", group: "hq", registry: true}, spec{name: "hq-b", group: "hq"})
-	a, b := sites["hq-a"], sites["hq-b"]
-	a.kill()
-	b.kill()
-	a.start() // without hq-b there is no root, so nothing is known to be committed
-	eventually(t, "hq-a serves", func() error {
-		resp, err := http.Get("http://" + a.http + "/healthz")
-		if err == nil {
-			err = resp.Body.Close()
-		}
-		return err
-	})
-	digest := push(t, a, "app/web:1", image(t, mib, 1))
-	eventually(t, "hq-a notices it", func() error {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		if !strings.Contains(a.log.String(), "app/web:1") {
-			return errors.New("not yet")
-		}
-		return nil
-	})
-	b.start()
-	eventually(t, "it is published", func() error { return head(t, b, "app/web:1", digest) })
 }

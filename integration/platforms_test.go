@@ -23,7 +23,7 @@ func pushPlatforms(t testing.TB, s *site, ref string, architectures ...string) (
 	images = map[string]string{}
 	x := ggcr.ImageIndex(empty.Index)
 	for _, arch := range architectures {
-		img := image(t, 1<<20, 2)
+		img := image(t, 1<<12, 2)
 		d, err := img.Digest()
 		if err != nil {
 			t.Fatal(err)

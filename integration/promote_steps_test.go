@@ -110,20 +110,6 @@ type shownRollout struct {
 	Steps []struct{ Actor, Text string }
 }
 
-func (p *promotion) document() (r shownRollout) {
-	p.t.Helper()
-	p.hq[0].document(&r, "rollout", "show", p.id)
-	return r
-}
-
-// watched checks the exit code of `rollout watch` for a rollout that has ended.
-func (p *promotion) watched(code int) {
-	p.t.Helper()
-	if out, got := p.hq[0].ctl("rollout", "watch", p.id); got != code {
-		p.t.Errorf("rollout watch: exit %d, want %d: %s", got, code, out)
-	}
-}
-
 // never fails the test if one of these sites was seen to show the release. Their waves have not started.
 func (p *promotion) never(names ...string) {
 	p.t.Helper()
@@ -135,14 +121,12 @@ func (p *promotion) never(names ...string) {
 	}
 }
 
-// trunk is a link that counts bytes in both directions, and can be held up or cut.
+// trunk is a link that counts bytes in both directions, and can be cut.
 type trunk struct {
 	addr     string
 	up, down atomic.Int64 // bytes from the client side, and towards it
 
 	mu    sync.Mutex
-	flow  *sync.Cond
-	held  bool
 	cut   bool
 	conns map[net.Conn]bool
 }
@@ -150,7 +134,7 @@ type trunk struct {
 // wired returns a function for spec.laid. It makes children and other members reach the site through a trunk.
 func wired(t testing.TB, w *trunk) func(*site) {
 	return func(s *site) {
-		w.flow, w.conns = sync.NewCond(&w.mu), map[net.Conn]bool{}
+		w.conns = map[net.Conn]bool{}
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
@@ -193,51 +177,36 @@ func (w *trunk) pass(c net.Conn, to string) {
 		delete(w.conns, far)
 	}()
 	go func() {
-		_, _ = io.Copy(tally{far, w, &w.up}, c)
+		_, _ = io.Copy(tally{far, &w.up}, c)
 		_ = far.(*net.TCPConn).CloseWrite()
 	}()
-	_, _ = io.Copy(tally{c, w, &w.down}, far)
+	_, _ = io.Copy(tally{c, &w.down}, far)
 }
 
 // tally counts what is written to one end of a trunk.
 type tally struct {
 	io.Writer
-	w *trunk
 	n *atomic.Int64
 }
 
 func (t tally) Write(b []byte) (int, error) {
-	t.w.mu.Lock()
-	for t.w.held && !t.w.cut {
-		t.w.flow.Wait()
-	}
-	t.w.mu.Unlock()
 	n, err := t.Writer.Write(b)
 	t.n.Add(int64(n))
 	return n, err
-}
-
-// hold stops all traffic without breaking a connection.
-func (w *trunk) hold() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.held = true
 }
 
 // sever breaks all connections, and prevents new ones until restore is called.
 func (w *trunk) sever() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cut, w.held = true, false
+	w.cut = true
 	for c := range w.conns {
 		_ = c.Close()
 	}
-	w.flow.Broadcast()
 }
 
 func (w *trunk) restore() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cut, w.held = false, false
-	w.flow.Broadcast()
+	w.cut = false
 }

@@ -18,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -27,11 +25,12 @@ import (
 // promotion observes a rollout from outside: it polls the registries, and asks any member of headquarters
 // that answers.
 type promotion struct {
-	t     *testing.T
-	hq    []*site
-	id    string
-	mu    sync.Mutex
-	first map[string]time.Time // by site: when the release was first seen there
+	t       *testing.T
+	hq      []*site
+	clients []adminv1.AdminServiceClient // of hq, once ask has needed them
+	id      string
+	mu      sync.Mutex
+	first   map[string]time.Time // by site: when the release was first seen there
 }
 
 // watch polls the registries of sites until the test ends.
@@ -39,10 +38,9 @@ func (p *promotion) watch(ref, digest string, sites map[string]*site) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for name, s := range sites {
-		r := reference(p.t, s, ref)
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if d, err := remote.Head(r, remote.WithContext(ctx)); err == nil && d.Digest.String() == digest {
+				if got, _ := s.glance(ctx, ref); got == digest {
 					p.mu.Lock()
 					if p.first[name].IsZero() {
 						p.first[name] = time.Now()
@@ -72,11 +70,16 @@ func (p *promotion) released() map[string]bool {
 // ask sends a request to one member after the other until one answers.
 func (p *promotion) ask(what string, question func(context.Context, adminv1.AdminServiceClient) error) {
 	p.t.Helper()
+	if p.clients == nil {
+		for _, s := range p.hq {
+			p.clients = append(p.clients, s.admin())
+		}
+	}
 	within(p.t, 90*time.Second, what, func() error {
 		var all error
-		for _, s := range p.hq {
+		for _, c := range p.clients {
 			ctx, cancel := context.WithTimeout(p.t.Context(), 10*time.Second)
-			err := question(ctx, s.admin())
+			err := question(ctx, c)
 			cancel()
 			if err == nil {
 				return nil
@@ -141,7 +144,7 @@ func TestPromote_ThreeWaves(t *testing.T) {
 		spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "cs-a", group: "hq/hn/cs"},
 	)
 	p := &promotion{t: t, hq: []*site{sites["hq-a"], sites["hq-b"], sites["hq-c"]}, first: map[string]time.Time{}}
-	old := push(t, sites["hq-a"], "prod/web:stable", image(t, 1<<18, 2))
+	old := push(t, sites["hq-a"], "prod/web:stable", image(t, 1<<12, 2))
 	for _, s := range sites {
 		shows(t, s, "prod/web:stable", old)
 	}
@@ -149,7 +152,7 @@ func TestPromote_ThreeWaves(t *testing.T) {
 		_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{{Name: "releases", Repositories: []string{"prod/**"}, Delivery: "staged"}}})
 		return err
 	})
-	release := push(t, sites["hq-a"], "prod/web:stable", image(t, 1<<18, 2))
+	release := push(t, sites["hq-a"], "prod/web:stable", image(t, 1<<12, 2))
 	for _, s := range p.hq {
 		shows(t, s, "prod/web:stable", release)
 	}

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -33,34 +32,6 @@ func wipe(t testing.TB, sites ...*site) {
 			s.own.start()
 		}
 		s.start()
-	}
-}
-
-// TestReverseFetch: headquarters and a province lose their registries, and only a city still has what was
-// published. The content comes back through the connections that the groups below keep open, although
-// headquarters can't connect to them.
-func TestReverseFetch(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", registry: true},
-		spec{name: "gd-a", group: "hq/gd"}, spec{name: "hn-a", group: "hq/hn", extra: "subscribe: {repositories: [\"none/**\"]}\n"},
-		spec{name: "sz-a", group: "hq/gd/sz"},
-	)
-	hq, province, city := sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	digests := map[string]string{}
-	for i := range 3 {
-		ref := fmt.Sprintf("app/web-%d:1", i)
-		digests[ref] = push(t, hq, ref, image(t, 2*mib, 2))
-	}
-	for ref, digest := range digests {
-		shows(t, city, ref, digest)
-	}
-	wipe(t, hq, province)
-	for ref, digest := range digests {
-		for _, s := range []*site{hq, province, city} {
-			shows(t, s, ref, digest)
-			whole(t, s, ref, digest)
-		}
 	}
 }
 

@@ -60,7 +60,8 @@ func TestRolloutsPage(t *testing.T) {
 			if t.Logf("$ %s\n%s", line, screen); code != want {
 				t.Fatalf("%s: exit %d, want %d", line, code, want)
 			}
-			if list, err := asks[view.Rollouts](hq, "rollout", "list"); err == nil && len(list.Rollouts) > 0 {
+			var list view.Rollouts
+			if _, err := hq.ask(&list, "rollouts"); err == nil && len(list.Rollouts) > 0 {
 				id = list.Rollouts[0].ID
 			}
 			if strings.Contains(line, "rollout rollback") {

@@ -59,7 +59,14 @@ var attacks = map[string]func(t *testing.T, h *hostile){
 
 func TestSecurity(t *testing.T) {
 	t.Parallel()
-	h := &hostile{issue: authority(t)}
+	issue, issued := authority(t), map[string]string{}
+	h := &hostile{issue: func(args ...string) string { // once for each name, because it takes a process
+		name := strings.Join(args, " ")
+		if issued[name] == "" {
+			issued[name] = issue(args...)
+		}
+		return issued[name]
+	}}
 	site := func(name, group, more string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(h.issue("--group", group, "--site", name)) + more}
 	}

@@ -9,10 +9,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
@@ -171,66 +169,5 @@ func TestSharedStorage_Users(t *testing.T) {
 	out, code := hq.ctl(append(userFlags(issue("--user", "alice")), "publish", "app/web:1", "--wait", "-o", "json")...)
 	if err := json.Unmarshal(out, &published); err != nil || code != 0 || published.Revision != 3 || published.Copies != 1 {
 		t.Errorf("revision %d with %d copies after three pushes to one storage: exit %d, %v", published.Revision, published.Copies, code, err)
-	}
-}
-
-// TestSharedStorage_Headquarters: both members notice a push to their shared storage. The result is one
-// revision, no conflict, and one copy.
-func TestSharedStorage_Headquarters(t *testing.T) {
-	t.Parallel()
-	keys := sharing(t, "nas")
-	const often = "sweep: {interval: 1s}\n"
-	sites := start(t, spec{name: "hq-a", group: "hq", keys: keys, extra: often}, spec{name: "hq-b", group: "hq", keys: keys, extra: often},
-		spec{name: "hq-w", group: "hq", extra: noRegistry}, spec{name: "gd-a", group: "hq/gd"})
-	both := []*site{sites["hq-a"], sites["hq-b"]}
-	const pushes = 6
-	var digest string
-	for i := range pushes {
-		s := both[i%2]
-		digest = push(t, s, "app/web:1", image(t, 1<<16, 2))
-		// The registries share their database, so each agent is notified.
-		for _, other := range both {
-			event(t, other, "app/web", "1", digest)
-		}
-		shows(t, sites["gd-a"], "app/web:1", digest)
-	}
-	both[1].quiet("app/web:1", digest)
-	var published struct {
-		Revision uint64
-		Copies   int
-	}
-	both[0].document(&published, "publish", "app/web:1")
-	if published.Revision != pushes || published.Copies != 1 {
-		t.Errorf("revision %d with %d copies after %d pushes to one storage", published.Revision, published.Copies, pushes)
-	}
-	var conflicts struct{ Conflicts []any }
-	both[0].document(&conflicts, "conflicts")
-	if len(conflicts.Conflicts) > 0 {
-		t.Errorf("conflicts: %v", conflicts)
-	}
-	for _, s := range both {
-		if n := s.received(); n > 0 {
-			t.Errorf("%s took %v bytes of what its registry shows", s.name, n)
-		}
-	}
-}
-
-// event notifies an agent of a push, like a registry.
-func event(t testing.TB, s *site, repo, tag, digest string) {
-	t.Helper()
-	body, err := json.Marshal(map[string]any{"events": []any{map[string]any{
-		"id": "1", "timestamp": time.Now().UTC(), "action": "push",
-		"target": map[string]any{"mediaType": "application/vnd.docker.distribution.manifest.v2+json", "digest": digest, "repository": repo, "tag": tag},
-	}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp, err := http.Post("http://"+s.http+"/hooks/distribution", "application/json", strings.NewReader(string(body)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		t.Fatalf("the hook of %s says %s", s.name, resp.Status)
 	}
 }

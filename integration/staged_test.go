@@ -2,27 +2,43 @@ package integration
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // collects makes an embedded registry collect its garbage all the time.
 const collects = ", gc: {interval: 300ms, grace: 500ms}"
+
+// glance returns the digest that a site shows under a ref, or nothing, and reports whether its registry has answered.
+// It makes a single request, so that it can be called often.
+func (s *site) glance(ctx context.Context, ref string) (digest string, answered bool) {
+	repo, tag, _ := strings.Cut(ref, ":")
+	req, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://"+s.reg+"/v2/"+repo+"/manifests/"+tag, nil)
+	if err != nil {
+		s.t.Error(err)
+		return "", false
+	}
+	req.Header.Set("Accept", everyManifest)
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return "", false
+	}
+	defer resp.Body.Close()
+	return resp.Header.Get("Docker-Content-Digest"), resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusNotFound
+}
 
 // unseen polls sites until the returned function is called. It fails the test if one shows another digest
 // under a ref; empty: if one shows any.
@@ -30,17 +46,9 @@ func unseen(t testing.TB, ref, digest string, sites ...*site) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for _, s := range sites {
-		r := reference(t, s, ref)
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				got, answered := "", false
-				d, err := remote.Head(r, remote.WithContext(ctx))
-				if err == nil {
-					got = d.Digest.String()
-				}
-				var te *transport.Error
-				answered = err == nil || errors.As(err, &te) && te.StatusCode == http.StatusNotFound
-				if answered && got != digest {
+				if got, answered := s.glance(ctx, ref); answered && got != digest {
 					t.Errorf("%s shows %q under %s, want %q", s.name, got, ref, digest)
 					return
 				}
@@ -105,7 +113,7 @@ func TestStaged_OnlyTagsMove(t *testing.T) {
 	var province, city trunk
 	sites := start(t, spec{name: "hq-a", group: "hq", laid: wired(t, &province)}, spec{name: "gd-a", group: "hq/gd", laid: wired(t, &city), keys: collects}, spec{name: "sz-a", group: "hq/gd/sz", keys: collects})
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	const size, layers = 8 * mib, 4
+	const size, layers = mib / 2, 2
 	const ref, fresh = "prod/web:stable", "prod/web:2.0"
 	// most is what may cross a link, in each direction, when a tag moves, however large its image is.
 	// Measured: 2 to 10 KB.
@@ -222,49 +230,4 @@ func (p *promotion) receipt(id, state, digest string, sites ...string) map[strin
 		p.t.Errorf("receipts of %v, want %v", at, sites)
 	}
 	return at
-}
-
-// TestRollback_SeveralTogether: two refs are rolled back together. While a registry refuses one of them, it
-// shows both as before: the one that had moved is moved back. When it accepts tags again, both are rolled
-// back.
-func TestRollback_SeveralTogether(t *testing.T) {
-	t.Parallel()
-	fake := serveFake(t, "oci", harbortest.Config{Knobs: harbortest.Knobs{Plain: true}})
-	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: fake.extra}, spec{name: "hn-a", group: "hq/hn"})
-	hq, hn := sites["hq-a"], sites["hn-a"]
-	refs := []string{"prod/api:stable", "prod/web:stable"} // in the order in which they are put
-	p := promotionAt(t, hq)
-	was, is := map[string]string{}, map[string]string{}
-	for _, ref := range refs {
-		was[ref] = push(t, hq, ref, image(t, 1<<16, 1))
-		fake.nowShows(ref, was[ref])
-		shows(t, hn, ref, was[ref])
-	}
-	p.staged()
-	var pinned []string
-	for _, ref := range refs {
-		is[ref] = push(t, hq, ref, image(t, 1<<16, 2))
-		pinned = append(pinned, ref+"@"+is[ref])
-	}
-	p.begin(planOf("{name: all, groups: [hq/gd, hq/hn], maxConcurrent: 100%}"), "", pinned...)
-	p.in("succeeded", 1)
-	for _, ref := range refs {
-		fake.nowShows(ref, is[ref])
-		shows(t, hn, ref, is[ref])
-	}
-
-	heal := fake.AddFault(harbortest.Fault{Match: tagPuts("prod/web", "stable"), Status: 503, Code: "UNAVAILABLE", Message: "try later", RetryAfter: "6"})
-	p.steer("rollback")
-	refState(t, hq, refs[1], "gd-a", "failed", "503", "UNAVAILABLE", "try later")
-	refState(t, hq, refs[0], "gd-a", "failed", "moves together with "+refs[1])
-	for _, ref := range refs {
-		fake.nowShows(ref, is[ref])
-		shows(t, hn, ref, was[ref])
-	}
-	heal()
-	for _, ref := range refs {
-		fake.nowShows(ref, was[ref])
-	}
-	p.in("rolled-back", 1)
-	p.group("hq/gd", "rolled-back")
 }

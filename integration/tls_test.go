@@ -100,7 +100,7 @@ func TestMutualTLS(t *testing.T) {
 		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
 	}
 	sites := start(t, site("hq-a", "hq"), site("hq-b", "hq"), site("hq-c", "hq"), site("gd-a", "hq/gd"), site("sz-a", "hq/gd/sz"))
-	digest := push(t, sites["hq-b"], "app/web:1.0", image(t, 1<<20, 2))
+	digest := push(t, sites["hq-b"], "app/web:1.0", image(t, 1<<12, 2))
 	for _, s := range sites {
 		shows(t, s, "app/web:1.0", digest)
 	}

@@ -50,6 +50,10 @@ func (s *site) why(ref, site string, want func(view.Why) bool) view.Why {
 	s.t.Helper()
 	var w view.Why
 	eventually(s.t, fmt.Sprintf("%s explains %s %s", s.name, ref, site), func() (err error) {
+		var early view.Why // the page is cheaper to poll than fanoutctl
+		if _, err := s.ask(&early, "why", "ref", ref, "site", site); err == nil && !want(early) {
+			return fmt.Errorf("its page says %+v", early)
+		}
 		if w, err = asks[view.Why](s, "why", ref, site); err != nil {
 			return err
 		}
