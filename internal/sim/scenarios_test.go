@@ -1,13 +1,17 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // scenario runs a fixed script with the checks of the simulation.
@@ -71,5 +75,80 @@ func TestSignatureReturnsBeforeTheTag(t *testing.T) {
 		city.registry.Start()
 		s.publish(r, second, img)
 		s.converge()
+	})
+}
+
+// rivals are two pushes of a new tag at the two registries of headquarters.
+type rivals struct {
+	*sim
+	tag           *ref
+	a, b          *site
+	first, second *image
+}
+
+// missFirstRival starts headquarters, and pushes the first image to a while its agent is down.
+func missFirstRival(s *sim) rivals {
+	at := withRegistry(s.addGroup(nil, "hq", groupSpec{registries: 2, witness: true}).sites)
+	s.start()
+	r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1")
+	x := rivals{s, f, at[0], at[1], s.newImage(r, f, 1<<10), s.newImage(r, f, 1<<10)}
+	for _, img := range []*image{x.first, x.second, x.first, x.second} { // either may be shown first
+		s.expect(f, img.top.Digest, s.groups...)
+	}
+	x.a.crash(false)
+	x.a.push(f, x.first)
+	s.sleep(time.Minute)
+	return x
+}
+
+func (x rivals) published(img *image) {
+	x.until("the catalog has "+short(img.top.Digest), func() error { return x.inCatalog(x.tag, img.top.Digest) })
+}
+
+// listed checks that the push to a site is listed as a conflict and held. A person then keeps the later push.
+func (x rivals) listed(at *site, loser *image) {
+	x.until("the conflict is listed, and the loser is held", func() error {
+		losers, err := x.losers(x.tag)
+		held := false
+		for ref, digest := range at.registry.Tags() {
+			held = held || digest == loser.top.Digest && strings.Contains(ref, ":fanout-hold.")
+		}
+		return errors.Join(err, unless(held, "it is not held"),
+			unless(slices.Equal(losers, []string{loser.top.Digest}), "%v are listed", losers))
+	})
+	_, err := ask(x.hq(), (*process).SettleConflict,
+		&adminv1.SettleConflictRequest{Ref: x.tag.name, Keep: x.second.top.Digest})
+	x.must(err)
+	x.until("all registries have the later push", x.equal)
+}
+
+// TestMissedPushIsFoundAfterItsRival: the earlier push does not replace the later one, which is published.
+func TestMissedPushIsFoundAfterItsRival(t *testing.T) {
+	scenario(t, func(s *sim) {
+		x := missFirstRival(s)
+		x.b.push(x.tag, x.second)
+		x.published(x.second)
+		x.a.boot()
+		x.listed(x.a, x.first)
+	})
+}
+
+// TestMissedPushIsFoundBeforeItsRival: the earlier push is published first. It does not count as later because
+// it was found later.
+func TestMissedPushIsFoundBeforeItsRival(t *testing.T) {
+	scenario(t, func(s *sim) {
+		x := missFirstRival(s)
+		witness := s.hq().sites[2]
+		witness.crash(false) // without a majority, b can't publish
+		s.sleep(time.Minute)
+		x.b.push(x.tag, x.second)
+		s.sleep(time.Minute)
+		x.b.registry.Stop()
+		s.sleep(time.Minute)
+		witness.boot()
+		x.a.boot()
+		x.published(x.first)
+		x.b.registry.Start()
+		x.listed(x.b, x.second)
 	})
 }

@@ -60,8 +60,6 @@ func pushRivals(s *sim, r *rand.Rand) action {
 		at, leave := s.enter(r, f, 2)
 		defer leave()
 		first, second := s.newImage(r, f, layerSize(r)), s.newImage(r, f, layerSize(r))
-		var isNew bool
-		s.locked(func() { isNew = len(f.shown[at[0]]) == 0 })
 		defer s.keep(first.top.Digest)()
 		defer s.keep(second.top.Digest)()
 		for _, img := range []*image{first, second, first} { // both orders
@@ -88,11 +86,7 @@ func pushRivals(s *sim, r *rand.Rand) action {
 			}
 			return err
 		})
-		// An agent that has missed the webhook for a tag's very first image publishes that image when it finds it,
-		// after the rival. Then both were published, in the wrong order: see "Known limits" in DESIGN.md.
-		var missed bool
-		s.locked(func() { missed = isNew && s.hq().traffic.faults > 0 })
-		if winner != second.top.Digest && !listed && !missed {
+		if winner != second.top.Digest && !listed {
 			s.fail("durable: the later push to %s has lost, and no conflict is listed", f.name)
 		}
 		s.settle(f)

@@ -65,11 +65,13 @@ type Input struct {
 	Deletes string
 	// Drift defines how local changes below headquarters are handled.
 	Drift Drift
-	// PushedAt is when the registry was first seen with Ours. It is zero if that is unknown.
+	// PushedAt is when Ours was pushed, as the registry has reported. It is zero if that is unknown.
 	PushedAt time.Time
 	// TheirsSeen is when this site first saw Theirs, according to the same clock as PushedAt. It is zero if
 	// that is unknown. A later push is newer than Theirs, whatever the clocks of other sites.
 	TheirsSeen time.Time
+	// TheirsShown means that this site has seen the tag show Theirs, even if it stored no base. Ours came later.
+	TheirsShown bool
 	// ClockBound is the maximum difference between the clocks of two sites.
 	ClockBound time.Duration
 }
@@ -136,7 +138,7 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 // the tag in the registry (ours), B the base, and T the tag according to the record (theirs); − means absent, ?
 // unknown, and HQ headquarters. "Before" and "after" compare times of pushes and allow for differences between
 // the clocks: both times are known, and differ by more than ClockBound. A push after this site first saw T is
-// also after T.
+// also after T. If the time of T's push is unknown, O can be after its publication, but never before it.
 //
 // If the registry shows the intent, B = O. If the record is this site's own and newer than B, and O ≠ T, then
 // B = T.
@@ -166,9 +168,8 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  B ?, O in the record's history                     deliver    outdated
 //	  B ?, HQ, not publishable or existing               conflict
 //	  B ?, HQ, O before T                                deliver
-//	  B ?, HQ, O and T at about the same time, T from
-//	    another site                                     conflict
-//	  B ?, HQ, else                                      publish
+//	  B ?, HQ, O after T, or this registry showed T      publish
+//	  B ?, HQ, else                                      conflict
 //	  B = T, HQ, O −, deletes propagate, publishable     unpublish
 //	  B = T, HQ, O −, else                               report     stays absent here
 //	  B = T, HQ, O exists, publishable                   publish
@@ -348,13 +349,12 @@ func mergeBaseLost(in Input) Verdict {
 		return verdict(Conflict, "set here before fanout was installed")
 	case in.surelyBefore(t.GetPushedAt().AsTime()):
 		return verdict(Deliver, "the version here was pushed earlier")
-	case in.surelyAfter(t.GetPushedAt().AsTime()), in.Own, !known(in.PushedAt),
-		!known(t.GetPushedAt().AsTime()):
+	case in.surelyAfter(latestPush(t)), in.Own, in.TheirsShown:
 		return verdict(Publish, "pushed here")
 	}
-	// A tag that is new on both sides has no base either, and publishing this one could replace a later push
-	// with an earlier one.
-	return verdict(Conflict, "pushed here and elsewhere at about the same time")
+	// A missing base says nothing about the order. The tag may be new on both sides, or both pushes may have
+	// come while this site was down.
+	return unordered(in)
 }
 
 func mergeChangedHere(in Input) Verdict {
@@ -379,14 +379,30 @@ func mergeAllDiffer(in Input) Verdict {
 		return verdict(Deliver, "an older version is here")
 	case !in.PublishMatch:
 		return verdict(Conflict, "changed here, in a repository that is not published, and published elsewhere")
-	case in.surelyAfter(t.GetPushedAt().AsTime()):
+	case in.surelyAfter(latestPush(t)):
 		return verdict(Publish, "pushed here later than elsewhere")
 	case in.surelyBefore(t.GetPushedAt().AsTime()):
 		return verdict(Deliver, "pushed elsewhere later than here")
 	case slices.Contains(t.GetHistory(), ours):
 		return verdict(Deliver, "an older version is here")
 	}
+	return unordered(in)
+}
+
+// unordered is the verdict on two pushes of which either may be the later one. Neither is dropped.
+func unordered(in Input) Verdict {
+	if !known(in.PushedAt) || !known(in.Theirs.GetPushedAt().AsTime()) {
+		return verdict(Conflict, "pushed here and elsewhere, in an unknown order")
+	}
 	return verdict(Conflict, "pushed here and elsewhere at about the same time")
+}
+
+// latestPush returns the latest time at which the target of a record can have been pushed.
+func latestPush(t *catalogv1.Record) time.Time {
+	if at := t.GetPushedAt().AsTime(); known(at) {
+		return at
+	}
+	return t.GetPublishedAt().AsTime()
 }
 
 // surelyAfter reports whether ours was pushed after the time at, allowing for differences between the clocks.

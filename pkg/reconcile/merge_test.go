@@ -346,6 +346,12 @@ func TestMerge_Rows(t *testing.T) {
 				PushedAt: at(bound), ClockBound: bound}, reconcile.Publish},
 		{"base lost, and when ours was pushed is not known",
 			reconcile.Input{Ours: known("X"), Theirs: record(false), PublishMatch: true, ClockBound: bound},
+			reconcile.Conflict},
+		{"the same, over this site's own record",
+			reconcile.Input{Ours: known("X"), Theirs: record(false), PublishMatch: true, Own: true},
+			reconcile.Publish},
+		{"the same, after the tag showed the record",
+			reconcile.Input{Ours: known("X"), Theirs: record(false), PublishMatch: true, TheirsShown: true},
 			reconcile.Publish},
 		{"own record of which the answer was lost, pushed again",
 			reconcile.Input{Ours: known("X"), Base: known("B"), BaseRevision: 4, Own: true,
@@ -396,6 +402,42 @@ func TestMerge_Rows(t *testing.T) {
 	} {
 		if got := reconcile.Merge(tt.in); got.Action != tt.want {
 			t.Errorf("%s: %v (%s), want %v", tt.name, got.Action, got.Reason, tt.want)
+		}
+	}
+}
+
+// TestMerge_Rivals: a push replaces a rival, or gives way to it, only if their order is certain. That holds with an
+// old base and without any.
+func TestMerge_Rivals(t *testing.T) {
+	var unknown time.Time
+	pushed, published := pushTime, pushTime.Add(time.Hour)
+	for _, tt := range []struct {
+		name         string
+		ours, theirs time.Time
+		want         reconcile.Action
+	}{
+		{"earlier", pushed.Add(-time.Minute), pushed, reconcile.Deliver},
+		{"later", pushed.Add(time.Minute), pushed, reconcile.Publish},
+		{"close", pushed.Add(bound), pushed, reconcile.Conflict},
+		{"ours was found by a sweep", unknown, pushed, reconcile.Conflict},
+		{"both were found by sweeps", unknown, unknown, reconcile.Conflict},
+		{"theirs was found after our push", published.Add(-time.Minute), unknown, reconcile.Conflict},
+		{"theirs was found at the time of our push", published.Add(bound), unknown, reconcile.Conflict},
+		{"theirs was found before our push", published.Add(time.Minute), unknown, reconcile.Publish},
+	} {
+		for _, base := range []reconcile.Side{{}, {Known: true}, {Known: true, Digest: "B"}} {
+			rec := record(false)
+			rec.PushedAt, rec.PublishedAt = nil, timestamppb.New(published)
+			if !tt.theirs.IsZero() {
+				rec.PushedAt = timestamppb.New(tt.theirs)
+			}
+			got := reconcile.Merge(reconcile.Input{
+				Ours: reconcile.Side{Known: true, Digest: "X"}, Base: base, Theirs: rec, PublishMatch: true,
+				PushedAt: tt.ours, ClockBound: bound,
+			})
+			if got.Action != tt.want {
+				t.Errorf("%s, base %+v: %v (%s), want %v", tt.name, base, got.Action, got.Reason, tt.want)
+			}
 		}
 	}
 }

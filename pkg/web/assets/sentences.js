@@ -413,6 +413,7 @@ const zh = [
   ["an older version is here", "此处为旧版本"],
   ["set here, in a repository that is not published", "在不发布的仓库中设置"],
   ["the version here was pushed earlier", "此处的版本推送较早"],
+  ["pushed here and elsewhere, in an unknown order", "在此处和别处推送，先后顺序未知"],
   ["pushed here and elsewhere at about the same time", "几乎同时在此处和别处推送"],
   ["deleted here only, because deletions are not propagated: unpublish it, or push it again", "仅在此删除，因为删除不会传播：请取消发布，或重新推送"],
   ["changed here, in a repository that is not published", "在不发布的仓库中改动"],

@@ -139,6 +139,10 @@ func (*site) SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (boo
 	return false, nil
 }
 
+func (*site) PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (bool, []*catalogv1.Descriptor, error) {
+	return false, nil, nil
+}
+
 func (s *site) CheckMarker(context.Context) (bool, error) {
 	s.lost = s.wiped
 	return s.lost, s.did("marker")
@@ -234,6 +238,20 @@ func TestKeeper_ConflictWaitsForNotification(t *testing.T) {
 			s.expect(time.Millisecond, want)
 		})
 	}
+}
+
+// In shadow mode no base is stored. A push without a notification counts only after the tag showed the record.
+func TestKeeper_ShadowOrdersMissedPush(t *testing.T) {
+	withSite(t, func(_ *testing.T, s *site) {
+		s.Config.Mode = config.ModeShadow
+		s.must(s.Refs.Forget(web))
+		s.Refs.See(s.publish(imageB))
+		for _, step := range [][2]string{{imageC, ""}, {imageB, ""}, {imageC, "publish"}} {
+			s.shows = step[0]
+			s.must(s.keeper.reconcileTag(s.t.Context(), web, work.Prompted))
+			s.expect(0, step[1])
+		}
+	})
 }
 
 func TestKeeper_WipedRegistryPublishesNothing(t *testing.T) {

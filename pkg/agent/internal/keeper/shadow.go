@@ -42,6 +42,9 @@ func (k *Keeper) watchEqual(ctx context.Context, f *facts) error {
 	if f.rec == nil {
 		return nil
 	}
+	if f.ours == catalog.TagDigest(f.rec) {
+		k.Refs.SeeShown(f.rec) // so the next push here is later, even without a notification
+	}
 	if k.Config.Headquarters() && !f.Swept && f.ours != "" && f.ours == catalog.TagDigest(f.rec) {
 		if changed, _, err := k.Publisher.PublishReferrers(ctx, f.ref, f.rec); changed || err != nil {
 			return err

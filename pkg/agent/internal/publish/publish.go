@@ -6,13 +6,12 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -32,10 +31,8 @@ func (p *Publisher) Publish(
 		if here, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
 			return nil, err
 		}
+		// Without a notification the time stays unknown. The time of discovery would outrank later pushes.
 		pushed := p.Refs.LastPush(ref).TimeOf(digest)
-		if pushed.IsZero() {
-			pushed = time.Now()
-		}
 		return p.Propose(ctx, ref, rec, target, here.Found, p.Config.Site, pushed, actor)
 	})
 	if err != nil {
@@ -54,14 +51,14 @@ func (p *Publisher) Publish(
 }
 
 // Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry
-// shows the target under the tag, else empty.
+// shows the target under the tag, else empty. pushed is zero if the time of the push is unknown.
 func (p *Publisher) Propose(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, target *catalogv1.Descriptor,
 	referrers []*catalogv1.Descriptor, origin string, pushed time.Time, actor string,
 ) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
 		Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Target: target, Referrers: referrers,
-		Origin: origin, PushedAt: timestamppb.New(pushed),
+		Origin: origin, PushedAt: words.Timestamp(pushed),
 	}, actor)
 }
 

@@ -15,13 +15,14 @@ import (
 type seenRecord struct {
 	revision uint64
 	at       time.Time
+	shown    bool // the tag was seen to show it
 }
 
 // See notes that this site has a record now.
 func (t *Table) See(rec *catalogv1.Record) {
 	t.note(t.seen, catalog.RefOf(rec), func(e *entry) {
 		if e.seen == nil || e.seen.revision < rec.GetRevision() {
-			e.seen = &seenRecord{rec.GetRevision(), time.Now()}
+			e.seen = &seenRecord{revision: rec.GetRevision(), at: time.Now()}
 		}
 	})
 }
@@ -32,6 +33,21 @@ func (t *Table) SeenAt(rec *catalogv1.Record) time.Time {
 		return s.at
 	}
 	return time.Time{}
+}
+
+// SeeShown notes that the tag shows a record, where no base is stored.
+func (t *Table) SeeShown(rec *catalogv1.Record) {
+	t.edit(catalog.RefOf(rec), func(e *entry) {
+		if s := e.seen; s != nil && s.revision == rec.GetRevision() {
+			e.seen = &seenRecord{revision: s.revision, at: s.at, shown: true}
+		}
+	})
+}
+
+// WasShown reports whether SeeShown has noted a record.
+func (t *Table) WasShown(rec *catalogv1.Record) bool {
+	s := t.get(catalog.RefOf(rec)).seen
+	return s != nil && s.revision == rec.GetRevision() && s.shown
 }
 
 // Push is a push to a ref, as the registry's notification reports it.

@@ -304,7 +304,7 @@ type Record struct {
 	// origin is the site whose registry had the target when the change was proposed or, for a tombstone, no
 	// longer had the tag. Empty: there was no such registry, and a person requested the change.
 	Origin string `protobuf:"bytes,8,opt,name=origin,proto3" json:"origin,omitempty"`
-	// pushed_at is when the target was first seen in the registry of the origin.
+	// pushed_at is when the target was pushed to the registry of the origin. Absent: not known.
 	PushedAt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
 	// deleted marks a tombstone.
 	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
