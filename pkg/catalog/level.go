@@ -24,9 +24,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     exception from a freeze: see the fields of feature level 3 in catalog.proto.
 //   - 4: rollouts store in typed fields what only the text of their steps said before: see migrate.go. An
 //     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
+//   - 5: records have a lifecycle: see lifecycle.go.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 4
+const FeatureLevel = 5
 
 // checkLevel refuses a command whose rules this version doesn't support.
 func checkLevel(cmd *catalogv1.Command) error {

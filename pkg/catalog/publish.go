@@ -154,7 +154,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 			Deleted: true}
 		e.records[ref] = rec
 	}
-	rec.PushedAt = proto.CloneOf(p.PushedAt)
+	rec.PushedAt, rec.Lifecycle = proto.CloneOf(p.PushedAt), nil
 	if !staged {
 		e.settleAll(rec)
 		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)

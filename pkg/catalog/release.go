@@ -142,7 +142,7 @@ func copyRecord(r *catalogv1.Record) *catalogv1.Record {
 		PublishedAt: r.PublishedAt, PublishedBy: r.PublishedBy,
 		Origin: r.Origin, PushedAt: r.PushedAt, Deleted: r.Deleted, History: r.History, Sum: r.Sum,
 		Traceparent: r.Traceparent, Releases: r.Releases, MaxFreeze: r.MaxFreeze,
-		RemovalTraceparent: r.RemovalTraceparent,
+		RemovalTraceparent: r.RemovalTraceparent, Lifecycle: r.Lifecycle,
 	}
 }
 

@@ -30,6 +30,7 @@ func fullRecord(t testing.TB) *catalogv1.Record {
 		History: []string{digest("old"), digest("A")}, Sum: wordSum("x"), Traceparent: "t",
 		RemovalTraceparent: "tD", MaxFreeze: durationpb.New(time.Hour),
 		Signature: &catalogv1.Signature{KeyId: "k"},
+		Lifecycle: &catalogv1.Lifecycle{OrderedAt: timestamppb.New(time.Unix(3, 0))},
 		Releases: []*catalogv1.Release{
 			{Target: descriptor("A"), Groups: []string{"hq/a", "hq/b"}, Rollout: "r1", Traceparent: "tA"},
 			{Target: descriptor("B"), Referrers: []*catalogv1.Descriptor{descriptor("T")},
@@ -138,7 +139,7 @@ func TestNextSum_CoversAllFields(t *testing.T) {
 		for i := range fields.Len() {
 			f := fields.Get(i)
 			// Older agents do not know this field.
-			if what == "record" && slices.Contains([]string{"sum", "removal_traceparent", "signature"}, string(f.Name())) ||
+			if what == "record" && slices.Contains([]string{"sum", "removal_traceparent", "signature", "lifecycle"}, string(f.Name())) ||
 				what == "release" && f.Name() == "traceparent" {
 				continue
 			}

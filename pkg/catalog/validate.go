@@ -245,6 +245,9 @@ func validateRecord(rec *catalogv1.Record) *Refusal {
 			return err
 		}
 	}
+	if err := validateLifecycle(where, rec.Lifecycle); err != nil {
+		return err
+	}
 	return validateText(rec.PublishedBy, rec.Origin, rec.Traceparent, rec.RemovalTraceparent)
 }
 

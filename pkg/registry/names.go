@@ -96,6 +96,9 @@ const (
 	ScratchRepository = "fanout/doctor"
 )
 
+// HeldRepository is fanout's own repository for held content. Only agents read it.
+const HeldRepository = "fanout/held"
+
 // HoldPrefix is the prefix of every hold tag.
 const HoldPrefix = oci.HoldPrefix
 

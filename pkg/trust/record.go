@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	recordType = "application/vnd.fanout.record.v1"
-	accessType = "application/vnd.fanout.access.v1"
+	recordType    = "application/vnd.fanout.record.v1"
+	lifecycleType = "application/vnd.fanout.lifecycle.v1"
+	accessType    = "application/vnd.fanout.access.v1"
 	// pathSum is the length of the hash of a group's path.
 	pathSum = 8
 )
@@ -29,6 +30,9 @@ func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Sign
 	}
 	sig := s.signature(recordType, recordPayload(rec, epoch, released))
 	sig.Epoch, sig.Released = epoch, released
+	if rec.GetLifecycle() != nil {
+		sig.Lifecycle = s.signature(lifecycleType, lifecyclePayload(rec, sig)).Value
+	}
 	return sig
 }
 
@@ -42,6 +46,10 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 	err := d.verify(recordType, recordPayload(rec, sig.Epoch, sig.Released), sig.KeyId, sig.Value, now)
 	if err != nil {
 		return err
+	}
+	// An older agent above may have left the lifecycle out, but nobody may add one.
+	if rec.GetLifecycle() != nil && d.verify(lifecycleType, lifecyclePayload(rec, sig), sig.KeyId, sig.Lifecycle, now) != nil {
+		return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
 	}
 	for i, r := range rec.GetReleases() { // as many as sig.Released, since the payload has both
 		if slices.Contains(r.GetGroups(), group) != hasPath(sig.Released[i], group) {
@@ -90,6 +98,18 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 	for _, sums := range released {
 		e.bytes(sums)
 	}
+	return e.Bytes()
+}
+
+// lifecyclePayload returns the lifecycle of a record. The signature of the rest binds it to that record.
+func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
+	var e encoder
+	l := rec.GetLifecycle()
+	e.bytes(sig.GetValue())
+	e.time(l.GetOrderedAt())
+	e.time(l.GetExpiredAt())
+	e.list(l.GetPurged())
+	e.time(l.GetPinnedUntil())
 	return e.Bytes()
 }
 

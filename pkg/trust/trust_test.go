@@ -104,9 +104,20 @@ func TestSign_AllFields(t *testing.T) {
 	t.Parallel()
 	d, s := document(1, 'k'), trust.NewSigner(key('k'))
 	unsigned := map[protoreflect.Name]bool{"signature": true, "traceparent": true, "removal_traceparent": true,
-		"people": true} // headquarters sends none
-	rec := signed(record())
-	each(t, rec, unsigned, func() error { return d.VerifyRecord(rec, "hq/gd/sz", now) })
+		"lifecycle": true, "people": true} // headquarters sends no people
+	rec, at := record(), timestamppb.New(now)
+	rec.Lifecycle = &catalogv1.Lifecycle{OrderedAt: at, ExpiredAt: at, Purged: []string{"sha256:0"}, PinnedUntil: at}
+	rec = signed(rec)
+	verify := func() error { return d.VerifyRecord(rec, "hq/gd/sz", now) }
+	each(t, rec, unsigned, verify)
+	each(t, rec.Lifecycle, nil, verify)
+	other := signed(record())
+	if other.Lifecycle = rec.Lifecycle; !errors.Is(d.VerifyRecord(other, "hq/gd/sz", now), trust.ErrForged) {
+		t.Error("a lifecycle that was added on the way is accepted")
+	}
+	if rec.Lifecycle = nil; verify() != nil {
+		t.Error("a record is refused that an older agent has sent on without its lifecycle")
+	}
 	a := &catalogv1.Access{Version: 3, Epoch: "e", ChangedBy: "ann", ChangedAt: timestamppb.New(now), AllowSelfApproval: true, Decided: true,
 		Bindings:    []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"a"}, Teams: []string{"t"}, Groups: []string{"g"}, Repositories: []string{"r"}}},
 		Grants:      []*catalogv1.Grant{{Groups: []string{"g"}, Repositories: []string{"r"}}},
@@ -129,7 +140,7 @@ func each(t *testing.T, m proto.Message, but map[protoreflect.Name]bool, verify 
 			continue
 		}
 		if !r.Has(f) {
-			if f.Parent().Name() == "Record" || f.Parent().Name() == "Access" {
+			if f.Parent().Name() == "Record" || f.Parent().Name() == "Lifecycle" || f.Parent().Name() == "Access" {
 				t.Errorf("%s is not set, so the test says nothing about it", f.FullName())
 			}
 			continue

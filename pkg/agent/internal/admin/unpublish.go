@@ -16,7 +16,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -70,7 +69,7 @@ func (s *Server) unpublish(
 		}
 		return &adminv1.UnpublishResponse{
 			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
-			UndoUntil: timestamppb.New(desired.UndoUntil(rec)),
+			UndoUntil: timestamppb.New(s.Parts.Desired.UndoUntil(rec)),
 			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
 		}, nil
 	})
@@ -91,7 +90,7 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 		if !ok {
 			return nil, status.Errorf(codes.NotFound,
 				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
-					"'fanoutctl images --all' lists them", ref, words.Days(desired.UndoTime))
+					"'fanoutctl images --all' lists them", ref, words.Days(s.Parts.Node.Catalog().HoldTime()))
 		}
 		if !catalog.Tombstone(rec) {
 			return nil, status.Errorf(codes.FailedPrecondition,

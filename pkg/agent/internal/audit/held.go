@@ -52,7 +52,7 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
 	for _, repo := range repos {
 		for rec := range snap.Repository(repo) {
 			holds := byRepo[repo][rec.GetTarget().GetDigest()]
-			if holds && catalog.Tombstone(rec) && time.Now().Before(desired.UndoUntil(rec)) {
+			if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
 				out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
 			}
 			for c := range snap.Conflicts(catalog.RefOf(rec)) {

@@ -9,7 +9,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -127,7 +126,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 // removeTag deletes the tag of a move, unless it changed since the move was planned.
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
-	if time.Now().Before(desired.UndoUntil(m.rec)) {
+	if time.Now().Before(dr.Desired.UndoUntil(m.rec)) {
 		if err := dr.Registry.Hold(ctx, m.ref.Repository, m.ours); err != nil {
 			return err
 		}

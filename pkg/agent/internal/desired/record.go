@@ -8,7 +8,6 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // A record with releases says for each group what its registries should show. Almost all code works with the
@@ -120,12 +119,10 @@ func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
 	})
 }
 
-// UndoTime is how long a deletion can be undone without any transfer. Each site holds the deleted content for
-// that time.
-const UndoTime = tree.TombstoneAge
-
 // UndoUntil returns until when the deletion of a tombstone can be undone without any transfer.
-func UndoUntil(rec *catalogv1.Record) time.Time { return rec.GetPublishedAt().AsTime().Add(UndoTime) }
+func (v *View) UndoUntil(rec *catalogv1.Record) time.Time {
+	return rec.GetPublishedAt().AsTime().Add(v.Catalog().HoldTime())
+}
 
 // HasContent reports whether a digest is a target of a record, for any group.
 func HasContent(rec *catalogv1.Record, digest string) bool {

@@ -111,3 +111,6 @@ func (v *View) Takeovers() string {
 	}
 	return strings.Join(ids, " ")
 }
+
+// MovesTags reports whether this site moves the tags of a repository. Below headquarters it does not in shadow mode.
+func (v *View) MovesTags(repo string) bool { return v.config.Headquarters() || !v.Shadows(repo) }

@@ -77,7 +77,7 @@ func IsComplete(snap *catalog.Snapshot) bool {
 
 // OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
 func OwnRepository(repo string) bool {
-	return repo == registry.MarkerRepository || repo == registry.ScratchRepository
+	return repo == registry.MarkerRepository || repo == registry.ScratchRepository || repo == registry.HeldRepository
 }
 
 // Publishable reports whether a push to a ref is published automatically.

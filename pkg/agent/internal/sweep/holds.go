@@ -118,33 +118,8 @@ func (s *Sweeper) forgetAhead(snap *catalog.Snapshot, repo, digest string) {
 	}
 }
 
-// needsHold reports whether content must be held here: its deletion can still be undone, a group shows it or
-// may show it later, a freeze delays its tag or may have it go back, or it lost a conflict that is not resolved.
-// In shadow mode, no tag of a site below headquarters moves, and others can fetch the content elsewhere.
+// needsHold reports whether content must be held here.
 func (s *Sweeper) needsHold(snap *catalog.Snapshot, repo, digest string) (bool, error) {
-	moves := s.Config.Headquarters() || !s.Desired.Shadows(repo)
-	for rec := range snap.Repository(repo) {
-		ref := catalog.RefOf(rec)
-		if rec.GetTarget().GetDigest() == digest && catalog.Tombstone(rec) && time.Now().Before(desired.UndoUntil(rec)) {
-			return true, nil
-		}
-		if moves && desired.HasContent(rec, digest) && s.Desired.KeepsIn(snap, ref) {
-			st, err := s.Refs.Stored(ref)
-			if err != nil {
-				return false, err
-			}
-			if len(rec.GetReleases()) > 0 || st.Base != digest {
-				return true, nil
-			}
-		}
-		if f, _ := s.Desired.Frozen(rec); moves && f != nil && slices.Contains(rec.GetHistory(), digest) && s.Desired.KeepsIn(snap, ref) {
-			return true, nil
-		}
-		for c := range snap.Conflicts(ref) {
-			if c.GetTarget().GetDigest() == digest && c.GetSite() == s.Config.Site {
-				return true, nil
-			}
-		}
-	}
-	return false, nil
+	stage, err := s.Refs.Stage(snap, repo, digest)
+	return stage.NeedsHold(), err
 }

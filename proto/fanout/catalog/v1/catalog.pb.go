@@ -81,7 +81,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52, 0}
 }
 
 // Kind says what happened.
@@ -206,7 +206,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -325,7 +325,11 @@ type Record struct {
 	RemovalTraceparent string `protobuf:"bytes,16,opt,name=removal_traceparent,json=removalTraceparent,proto3" json:"removal_traceparent,omitempty"`
 	// signature is the signature of headquarters. It is added when headquarters sends the record, so that
 	// headquarters itself stores none. It is not part of any sum. Absent: the record is not signed.
-	Signature     *Signature `protobuf:"bytes,20,opt,name=signature,proto3" json:"signature,omitempty"`
+	Signature *Signature `protobuf:"bytes,20,opt,name=signature,proto3" json:"signature,omitempty"`
+	// lifecycle is set from feature level 5 on. It is not part of any sum, and has a signature of its own. An
+	// older agent keeps it as unknown data, and may send the record on without it. It must remain the field with
+	// the highest number, so that both write the same bytes.
+	Lifecycle     *Lifecycle `protobuf:"bytes,21,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -479,6 +483,89 @@ func (x *Record) GetSignature() *Signature {
 	return nil
 }
 
+func (x *Record) GetLifecycle() *Lifecycle {
+	if x != nil {
+		return x.Lifecycle
+	}
+	return nil
+}
+
+// Lifecycle says how long the image of a record stays.
+type Lifecycle struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ordered_at gives the target its place among the releases of its repository. It is the time of the push if
+	// the registry tells it, else the date of the image if that is plausible. Absent: neither is known.
+	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
+	// expired_at is when the last registry of headquarters was found without the tag. Sites that have the image
+	// keep it, and no other site gets it. In a tombstone it means that no site has the image any more.
+	ExpiredAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expired_at,json=expiredAt,proto3" json:"expired_at,omitempty"`
+	// purged are the digests of images that every site must remove from the repository, sorted. Only a tombstone
+	// has them.
+	Purged []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
+	// pinned_until is when a pin ends. Absent: the record is no pin, or the pin does not end.
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lifecycle) Reset() {
+	*x = Lifecycle{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lifecycle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lifecycle) ProtoMessage() {}
+
+func (x *Lifecycle) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lifecycle.ProtoReflect.Descriptor instead.
+func (*Lifecycle) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Lifecycle) GetOrderedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.OrderedAt
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetExpiredAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiredAt
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetPurged() []string {
+	if x != nil {
+		return x.Purged
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetPinnedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PinnedUntil
+	}
+	return nil
+}
+
 // Position describes how far a group has followed the catalog of headquarters.
 type Position struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -496,7 +583,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[2]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +595,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[2]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +608,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{2}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Position) GetEpoch() string {
@@ -563,7 +650,7 @@ type Ancestor struct {
 
 func (x *Ancestor) Reset() {
 	*x = Ancestor{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -575,7 +662,7 @@ func (x *Ancestor) String() string {
 func (*Ancestor) ProtoMessage() {}
 
 func (x *Ancestor) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -588,7 +675,7 @@ func (x *Ancestor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ancestor.ProtoReflect.Descriptor instead.
 func (*Ancestor) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{3}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Ancestor) GetPosition() *Position {
@@ -614,7 +701,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +713,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +726,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{4}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Subscription) GetRepositories() []string {
@@ -675,7 +762,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +774,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +787,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{5}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Scope) GetAnyOf() []*Subscription {
@@ -738,7 +825,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +837,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +850,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{6}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Member) GetSite() string {
@@ -834,14 +921,16 @@ type GroupSettings struct {
 	// drift defines how local changes are handled.
 	Drift *DriftSettings `protobuf:"bytes,4,opt,name=drift,proto3" json:"drift,omitempty"`
 	// siblings allows the exchange of blobs with sibling groups.
-	Siblings      bool `protobuf:"varint,5,opt,name=siblings,proto3" json:"siblings,omitempty"`
+	Siblings bool `protobuf:"varint,5,opt,name=siblings,proto3" json:"siblings,omitempty"`
+	// hold_time is how long content is held for an undo or a rollback. Absent: seven days.
+	HoldTime      *durationpb.Duration `protobuf:"bytes,6,opt,name=hold_time,json=holdTime,proto3" json:"hold_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +942,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +955,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{7}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GroupSettings) GetLabels() map[string]string {
@@ -904,6 +993,13 @@ func (x *GroupSettings) GetSiblings() bool {
 	return false
 }
 
+func (x *GroupSettings) GetHoldTime() *durationpb.Duration {
+	if x != nil {
+		return x.HoldTime
+	}
+	return nil
+}
+
 // PublishSettings define what headquarters publishes.
 type PublishSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -923,7 +1019,7 @@ type PublishSettings struct {
 
 func (x *PublishSettings) Reset() {
 	*x = PublishSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1031,7 @@ func (x *PublishSettings) String() string {
 func (*PublishSettings) ProtoMessage() {}
 
 func (x *PublishSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1044,7 @@ func (x *PublishSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishSettings.ProtoReflect.Descriptor instead.
 func (*PublishSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{8}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PublishSettings) GetRepositories() []string {
@@ -999,7 +1095,7 @@ type DriftSettings struct {
 
 func (x *DriftSettings) Reset() {
 	*x = DriftSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1011,7 +1107,7 @@ func (x *DriftSettings) String() string {
 func (*DriftSettings) ProtoMessage() {}
 
 func (x *DriftSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1024,7 +1120,7 @@ func (x *DriftSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriftSettings.ProtoReflect.Descriptor instead.
 func (*DriftSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{9}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DriftSettings) GetChanged() string {
@@ -1061,7 +1157,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1169,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1182,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Group) GetPath() string {
@@ -1137,7 +1233,7 @@ type GroupSite struct {
 
 func (x *GroupSite) Reset() {
 	*x = GroupSite{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1245,7 @@ func (x *GroupSite) String() string {
 func (*GroupSite) ProtoMessage() {}
 
 func (x *GroupSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1258,7 @@ func (x *GroupSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSite.ProtoReflect.Descriptor instead.
 func (*GroupSite) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GroupSite) GetSite() string {
@@ -1202,7 +1298,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1310,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1323,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Command) GetTime() *timestamppb.Timestamp {
@@ -1312,7 +1408,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1324,7 +1420,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1337,7 +1433,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Change) GetKind() isChange_Kind {
@@ -1892,7 +1988,7 @@ type ReplaceRecords struct {
 
 func (x *ReplaceRecords) Reset() {
 	*x = ReplaceRecords{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2000,7 @@ func (x *ReplaceRecords) String() string {
 func (*ReplaceRecords) ProtoMessage() {}
 
 func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2013,7 @@ func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecords.ProtoReflect.Descriptor instead.
 func (*ReplaceRecords) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReplaceRecords) GetRecords() []*ReplaceRecord {
@@ -1940,7 +2036,7 @@ type ReplaceRecord struct {
 
 func (x *ReplaceRecord) Reset() {
 	*x = ReplaceRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2048,7 @@ func (x *ReplaceRecord) String() string {
 func (*ReplaceRecord) ProtoMessage() {}
 
 func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2061,7 @@ func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecord.ProtoReflect.Descriptor instead.
 func (*ReplaceRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReplaceRecord) GetRecord() *Record {
@@ -1995,7 +2091,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2103,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2116,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -2041,7 +2137,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2149,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2162,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Found) GetEpoch() string {
@@ -2112,7 +2208,7 @@ type Publish struct {
 
 func (x *Publish) Reset() {
 	*x = Publish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2220,7 @@ func (x *Publish) String() string {
 func (*Publish) ProtoMessage() {}
 
 func (x *Publish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2233,7 @@ func (x *Publish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Publish.ProtoReflect.Descriptor instead.
 func (*Publish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Publish) GetRevision() uint64 {
@@ -2241,7 +2337,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2253,7 +2349,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2266,7 +2362,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -2349,7 +2445,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2457,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2470,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -2453,7 +2549,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2561,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2574,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -2529,7 +2625,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2637,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2650,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -2582,7 +2678,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2690,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2703,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -2628,7 +2724,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2736,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2749,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -2674,7 +2770,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2782,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2795,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -2720,7 +2816,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2828,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2841,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -2766,7 +2862,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2874,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2887,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -2813,7 +2909,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +2921,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +2934,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -2885,7 +2981,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2897,7 +2993,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2910,7 +3006,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -3018,7 +3114,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3030,7 +3126,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3043,7 +3139,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -3076,7 +3172,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3184,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3197,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -3146,7 +3242,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3254,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3267,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -3233,7 +3329,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3341,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3354,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -3307,7 +3403,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3415,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3428,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -3374,7 +3470,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3482,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3495,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -3447,7 +3543,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3555,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3568,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -3584,7 +3680,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3692,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3705,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -3845,7 +3941,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3857,7 +3953,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3870,7 +3966,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -4052,7 +4148,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4160,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4173,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -4100,7 +4196,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4112,7 +4208,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4125,7 +4221,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -4160,7 +4256,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4268,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4281,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Plan) GetName() string {
@@ -4254,7 +4350,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4362,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4375,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Wave) GetName() string {
@@ -4389,7 +4485,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4401,7 +4497,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4414,7 +4510,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -4469,7 +4565,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4577,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4590,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -4526,7 +4622,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4538,7 +4634,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4551,7 +4647,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Check) GetUrl() string {
@@ -4628,7 +4724,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4736,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4749,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Window) GetAllow() []string {
@@ -4685,7 +4781,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +4793,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +4806,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -4773,7 +4869,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4881,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4894,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Policy) GetName() string {
@@ -4898,7 +4994,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4910,7 +5006,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4923,7 +5019,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Rollout) GetId() string {
@@ -5106,7 +5202,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5118,7 +5214,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5131,7 +5227,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -5219,7 +5315,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5231,7 +5327,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5244,7 +5340,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -5286,7 +5382,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5394,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5407,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -5360,7 +5456,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5372,7 +5468,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5385,7 +5481,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -5433,7 +5529,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5445,7 +5541,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5458,7 +5554,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Undone) GetBy() string {
@@ -5506,7 +5602,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5518,7 +5614,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5531,7 +5627,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -5588,7 +5684,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5600,7 +5696,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5613,7 +5709,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -5689,7 +5785,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5701,7 +5797,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5714,7 +5810,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Exception) GetPast() string {
@@ -5780,7 +5876,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5792,7 +5888,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5805,7 +5901,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -5919,7 +6015,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5931,7 +6027,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5944,7 +6040,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -6022,7 +6118,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +6130,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +6143,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -6151,7 +6247,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6259,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6272,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -6236,7 +6332,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6344,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6261,7 +6357,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -6353,7 +6449,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6365,7 +6461,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6378,7 +6474,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -6433,7 +6529,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6445,7 +6541,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6458,7 +6554,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -6529,7 +6625,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6637,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6650,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -6619,7 +6715,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6631,7 +6727,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6644,7 +6740,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -6680,7 +6776,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6692,7 +6788,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6705,7 +6801,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -6759,7 +6855,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6771,7 +6867,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6784,7 +6880,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -6851,7 +6947,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +6959,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +6972,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -6911,7 +7007,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +7019,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7032,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -6963,7 +7059,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6975,7 +7071,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6988,7 +7084,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -7032,7 +7128,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7044,7 +7140,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7057,7 +7153,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetPlan) GetName() string {
@@ -7089,7 +7185,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7101,7 +7197,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7114,7 +7210,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -7159,7 +7255,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7171,7 +7267,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7184,7 +7280,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -7248,7 +7344,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7356,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7273,7 +7369,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7330,7 +7426,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7342,7 +7438,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7355,7 +7451,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -7404,7 +7500,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7512,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7525,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -7450,7 +7546,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7462,7 +7558,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7475,7 +7571,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -7496,7 +7592,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"media_type\x18\x01 \x01(\tR\tmediaType\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12#\n" +
-	"\rartifact_type\x18\x04 \x01(\tR\fartifactType\"\xc4\x05\n" +
+	"\rartifact_type\x18\x04 \x01(\tR\fartifactType\"\x80\x06\n" +
 	"\x06Record\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -7518,7 +7614,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
-	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\"d\n" +
+	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xd8\x01\n" +
+	"\tLifecycle\x129\n" +
+	"\n" +
+	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
+	"\n" +
+	"expired_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\texpiredAt\x12\x16\n" +
+	"\x06purged\x18\x03 \x03(\tR\x06purged\x12=\n" +
+	"\fpinned_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"d\n" +
 	"\bPosition\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x10\n" +
@@ -7540,13 +7644,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rregistry_type\x18\x05 \x01(\tR\fregistryType\x12\x18\n" +
 	"\aremoved\x18\x06 \x01(\bR\aremoved\x12\x16\n" +
 	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
-	"\x05level\x18\b \x01(\rR\x05level\"\xe1\x02\n" +
+	"\x05level\x18\b \x01(\rR\x05level\"\x99\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +
 	"\apublish\x18\x03 \x01(\v2\".fanout.catalog.v1.PublishSettingsR\apublish\x126\n" +
 	"\x05drift\x18\x04 \x01(\v2 .fanout.catalog.v1.DriftSettingsR\x05drift\x12\x1a\n" +
-	"\bsiblings\x18\x05 \x01(\bR\bsiblings\x1a9\n" +
+	"\bsiblings\x18\x05 \x01(\bR\bsiblings\x126\n" +
+	"\thold_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bholdTime\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
@@ -8121,288 +8226,294 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
 	(*Descriptor)(nil),            // 2: fanout.catalog.v1.Descriptor
 	(*Record)(nil),                // 3: fanout.catalog.v1.Record
-	(*Position)(nil),              // 4: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 5: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 6: fanout.catalog.v1.Subscription
-	(*Scope)(nil),                 // 7: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 8: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 9: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 10: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 11: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 12: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 13: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 14: fanout.catalog.v1.Command
-	(*Change)(nil),                // 15: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 16: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 17: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 18: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 19: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 20: fanout.catalog.v1.Publish
-	(*Unpublish)(nil),             // 21: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 22: fanout.catalog.v1.Import
-	(*ResyncProgress)(nil),        // 23: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 24: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 25: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 26: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 27: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 28: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 29: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 30: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 31: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 32: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 33: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 34: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 35: fanout.catalog.v1.NoteDeletion
-	(*SettleDeletion)(nil),        // 36: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 37: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 38: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 39: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 40: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 41: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 42: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 43: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 44: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 45: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 46: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 47: fanout.catalog.v1.Check
-	(*Window)(nil),                // 48: fanout.catalog.v1.Window
-	(*Release)(nil),               // 49: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 50: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 51: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 52: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 53: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 54: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 55: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 56: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 57: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 58: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 59: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 60: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 61: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 62: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 63: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 64: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 65: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 66: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 67: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 68: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 69: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 70: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 71: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 72: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 73: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 74: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 75: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 76: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 77: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 78: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 79: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 80: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 81: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 82: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 83: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 84: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
-	(*Signature)(nil),             // 86: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 87: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 88: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 89: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 90: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 91: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 92: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 93: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 94: fanout.catalog.v1.JoinToken
+	(*Lifecycle)(nil),             // 4: fanout.catalog.v1.Lifecycle
+	(*Position)(nil),              // 5: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 6: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 7: fanout.catalog.v1.Subscription
+	(*Scope)(nil),                 // 8: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 9: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 10: fanout.catalog.v1.GroupSettings
+	(*PublishSettings)(nil),       // 11: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 12: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 13: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 14: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 15: fanout.catalog.v1.Command
+	(*Change)(nil),                // 16: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 17: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 18: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 19: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 20: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 21: fanout.catalog.v1.Publish
+	(*Unpublish)(nil),             // 22: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 23: fanout.catalog.v1.Import
+	(*ResyncProgress)(nil),        // 24: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 25: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 26: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 27: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 28: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 29: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 30: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 31: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 32: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 33: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 34: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 35: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 36: fanout.catalog.v1.NoteDeletion
+	(*SettleDeletion)(nil),        // 37: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 38: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 39: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 40: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 41: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 42: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 43: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 44: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 45: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 46: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 47: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 48: fanout.catalog.v1.Check
+	(*Window)(nil),                // 49: fanout.catalog.v1.Window
+	(*Release)(nil),               // 50: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 51: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 52: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 53: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 54: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 55: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 56: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 57: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 58: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 59: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 60: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 61: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 62: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 63: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 64: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 65: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 66: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 67: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 68: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 69: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 70: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 71: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 72: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 73: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 74: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 75: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 76: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 77: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 78: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 79: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 80: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 81: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 82: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 83: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 84: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 85: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 86: google.protobuf.Duration
+	(*Signature)(nil),             // 87: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 88: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 89: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 90: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 91: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 92: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 93: fanout.catalog.v1.SetAuthority
+	(*Access)(nil),                // 94: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 95: fanout.catalog.v1.JoinToken
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	84,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	84,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	49,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	85,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	86,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
-	4,   // 7: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	6,   // 8: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	81,  // 9: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	6,   // 10: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	10,  // 11: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	11,  // 12: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	82,  // 13: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	7,   // 14: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 15: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	84,  // 16: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	15,  // 17: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	19,  // 18: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	20,  // 19: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	21,  // 20: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	22,  // 21: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	25,  // 22: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	26,  // 23: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	27,  // 24: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	28,  // 25: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	29,  // 26: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	30,  // 27: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	32,  // 28: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	33,  // 29: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	37,  // 30: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	38,  // 31: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	35,  // 32: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	36,  // 33: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	65,  // 34: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	66,  // 35: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	67,  // 36: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	75,  // 37: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	79,  // 38: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	80,  // 39: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	18,  // 40: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	87,  // 41: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	16,  // 42: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	88,  // 43: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	89,  // 44: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	90,  // 45: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	91,  // 46: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	92,  // 47: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	72,  // 48: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	74,  // 49: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	77,  // 50: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	17,  // 51: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 52: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 53: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 54: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	84,  // 55: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	3,   // 56: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	4,   // 57: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	5,   // 58: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	7,   // 59: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	4,   // 60: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	7,   // 61: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	4,   // 62: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	7,   // 63: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	8,   // 64: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	9,   // 65: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 66: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 67: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	84,  // 68: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	84,  // 69: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	84,  // 70: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	31,  // 71: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	84,  // 72: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 73: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	12,  // 74: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	5,   // 75: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	51,  // 76: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	50,  // 77: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	76,  // 78: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	55,  // 79: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	40,  // 80: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 81: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	8,   // 82: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	12,  // 83: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	42,  // 84: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	41,  // 85: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	31,  // 86: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	34,  // 87: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	51,  // 88: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	71,  // 89: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	4,   // 90: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	5,   // 91: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	84,  // 92: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	9,   // 93: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	7,   // 94: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	50,  // 95: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	76,  // 96: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	76,  // 97: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	23,  // 98: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	24,  // 99: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	93,  // 100: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	94,  // 101: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	73,  // 102: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	55,  // 103: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	71,  // 104: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	57,  // 105: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	44,  // 106: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	85,  // 107: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	45,  // 108: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	45,  // 109: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	48,  // 110: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	85,  // 111: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	83,  // 112: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	46,  // 113: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	47,  // 114: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	85,  // 115: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	85,  // 116: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 117: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 118: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	85,  // 119: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	52,  // 120: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	43,  // 121: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	58,  // 122: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	62,  // 123: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	84,  // 124: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	84,  // 125: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	64,  // 126: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	54,  // 127: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	56,  // 128: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	52,  // 129: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 130: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 131: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	53,  // 132: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 133: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	84,  // 134: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	54,  // 135: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	84,  // 136: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	84,  // 137: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	59,  // 138: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	56,  // 139: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	84,  // 140: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	84,  // 141: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	85,  // 142: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	60,  // 143: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	59,  // 144: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	84,  // 145: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	85,  // 146: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	85,  // 147: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	84,  // 148: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	61,  // 149: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	84,  // 150: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	84,  // 151: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	84,  // 152: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	85,  // 153: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	63,  // 154: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	84,  // 155: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	84,  // 156: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	84,  // 157: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 158: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	51,  // 159: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	69,  // 160: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	70,  // 161: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	85,  // 162: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	68,  // 163: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	85,  // 164: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	61,  // 165: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	84,  // 166: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	71,  // 167: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	84,  // 168: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	50,  // 169: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	50,  // 170: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	84,  // 171: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	84,  // 172: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	77,  // 173: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	84,  // 174: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	78,  // 175: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	76,  // 176: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	76,  // 177: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	178, // [178:178] is the sub-list for method output_type
-	178, // [178:178] is the sub-list for method input_type
-	178, // [178:178] is the sub-list for extension type_name
-	178, // [178:178] is the sub-list for extension extendee
-	0,   // [0:178] is the sub-list for field type_name
+	85,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	85,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	86,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	87,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
+	85,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	85,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	85,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	5,   // 11: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	7,   // 12: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	82,  // 13: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	7,   // 14: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	11,  // 15: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	12,  // 16: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	86,  // 17: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	83,  // 18: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	8,   // 19: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	14,  // 20: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	85,  // 21: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	16,  // 22: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	20,  // 23: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	21,  // 24: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	22,  // 25: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	23,  // 26: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	26,  // 27: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	27,  // 28: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	28,  // 29: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	29,  // 30: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	30,  // 31: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	31,  // 32: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	33,  // 33: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	34,  // 34: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	38,  // 35: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	39,  // 36: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	36,  // 37: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	37,  // 38: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	66,  // 39: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	67,  // 40: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	68,  // 41: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	76,  // 42: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	80,  // 43: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	81,  // 44: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	19,  // 45: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	88,  // 46: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	17,  // 47: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	89,  // 48: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	90,  // 49: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	91,  // 50: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	92,  // 51: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	93,  // 52: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	73,  // 53: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	75,  // 54: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	78,  // 55: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	18,  // 56: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 57: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 58: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 59: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	85,  // 60: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	3,   // 61: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	5,   // 62: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	6,   // 63: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	8,   // 64: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	5,   // 65: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	8,   // 66: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	5,   // 67: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	8,   // 68: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 69: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	10,  // 70: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	13,  // 71: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 72: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	85,  // 73: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	85,  // 74: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	85,  // 75: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	32,  // 76: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	85,  // 77: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 78: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	13,  // 79: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	6,   // 80: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	52,  // 81: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	51,  // 82: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	77,  // 83: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	56,  // 84: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	41,  // 85: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 86: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	9,   // 87: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	13,  // 88: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	43,  // 89: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	42,  // 90: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	32,  // 91: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	35,  // 92: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	52,  // 93: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	72,  // 94: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	5,   // 95: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	6,   // 96: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	85,  // 97: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	10,  // 98: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	8,   // 99: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	51,  // 100: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	77,  // 101: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	77,  // 102: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	24,  // 103: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	25,  // 104: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	94,  // 105: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	95,  // 106: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	74,  // 107: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	56,  // 108: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	72,  // 109: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	58,  // 110: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	45,  // 111: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	86,  // 112: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	46,  // 113: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	46,  // 114: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	49,  // 115: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	86,  // 116: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	84,  // 117: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	47,  // 118: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	48,  // 119: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	86,  // 120: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	86,  // 121: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 122: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 123: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	86,  // 124: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	53,  // 125: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	44,  // 126: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	59,  // 127: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	63,  // 128: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	85,  // 129: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	85,  // 130: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	65,  // 131: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	55,  // 132: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	57,  // 133: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	53,  // 134: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 135: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 136: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	54,  // 137: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 138: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	85,  // 139: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	55,  // 140: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	85,  // 141: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	85,  // 142: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	60,  // 143: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	57,  // 144: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	85,  // 145: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	85,  // 146: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	86,  // 147: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	61,  // 148: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	60,  // 149: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	85,  // 150: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	86,  // 151: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	86,  // 152: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	85,  // 153: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	62,  // 154: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	85,  // 155: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	85,  // 156: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	85,  // 157: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	86,  // 158: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	64,  // 159: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	85,  // 160: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	85,  // 161: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	85,  // 162: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 163: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	52,  // 164: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	70,  // 165: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	71,  // 166: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	86,  // 167: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	69,  // 168: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	86,  // 169: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	62,  // 170: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	85,  // 171: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	72,  // 172: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	85,  // 173: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	51,  // 174: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	51,  // 175: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	85,  // 176: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	85,  // 177: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	78,  // 178: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	85,  // 179: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	79,  // 180: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	77,  // 181: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	77,  // 182: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	183, // [183:183] is the sub-list for method output_type
+	183, // [183:183] is the sub-list for method input_type
+	183, // [183:183] is the sub-list for extension type_name
+	183, // [183:183] is the sub-list for extension extendee
+	0,   // [0:183] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -8412,7 +8523,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	}
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
-	file_fanout_catalog_v1_catalog_proto_msgTypes[13].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[14].OneofWrappers = []any{
 		(*Change_Found)(nil),
 		(*Change_Publish)(nil),
 		(*Change_Unpublish)(nil),
@@ -8447,8 +8558,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetPlan)(nil),
 		(*Change_AddFreezeException)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[37].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[21].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[38].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -8460,7 +8571,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -8470,7 +8581,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   82,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,82 @@
+package refs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Stage is the place of an image in its life at this site: see DESIGN.md. If several records name an image, the
+// highest of their stages counts.
+type Stage int
+
+// The stages.
+const (
+	// Unwanted: no record needs the image here.
+	Unwanted Stage = iota
+	// Undoable: it is held, so that its deletion can be undone.
+	Undoable
+	// Purged: it must be removed for good.
+	Purged
+	// Expired: headquarters has deleted its tags. It stays while the registry has it.
+	Expired
+	// Wanted: a tag must show it.
+	Wanted
+	// Disputed: it is held, since it lost a conflict that is not resolved.
+	Disputed
+	// Staged: it is held, since a wave, a rollback or the end of a freeze may move a tag to it.
+	Staged
+	// Pinned: a pin's tag must show it, and it is held for a repair.
+	Pinned
+)
+
+// NeedsHold reports whether an image must be held.
+func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
+
+// Stage returns the stage of an image in a repository.
+func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
+	highest := Unwanted
+	for raw := range snap.Repository(repo) {
+		stage, err := t.stageIn(snap, raw, digest)
+		if err != nil {
+			return Unwanted, err
+		}
+		highest = max(highest, stage)
+	}
+	return highest, nil
+}
+
+// stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
+// moves, so nothing is staged there.
+func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest string) (Stage, error) {
+	view, ref := t.deps.Desired, catalog.RefOf(raw)
+	current := desired.HasContent(raw, digest)
+	freeze, _ := view.Frozen(raw)
+	frozen := freeze != nil && slices.Contains(raw.GetHistory(), digest)
+	kept := (current || frozen) && view.KeepsIn(snap, ref)
+	if kept && view.MovesTags(ref.Repository) {
+		st, err := t.Stored(ref)
+		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest {
+			return Staged, err
+		}
+	}
+	for c := range snap.Conflicts(ref) {
+		if c.GetTarget().GetDigest() == digest && c.GetSite() == t.deps.Site {
+			return Disputed, nil
+		}
+	}
+	switch {
+	case kept && catalog.Expired(raw):
+		return Expired, nil
+	case kept:
+		return Wanted, nil
+	case catalog.Purges(raw, digest):
+		return Purged, nil
+	case catalog.Tombstone(raw) && raw.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(raw)):
+		return Undoable, nil
+	}
+	return Unwanted, nil
+}
