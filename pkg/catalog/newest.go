@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strings"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -79,14 +78,14 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 			images = append(images, rec)
 		}
 	}
-	slices.SortFunc(images, compareAge)
+	slices.SortFunc(images, CompareAge)
 	out := map[string]bool{}
 	for _, rec := range images[min(len(images), keep):] {
 		out[rec.Tag] = true
 	}
 	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range ahead {
-		if i >= keep || len(images) >= keep && compareAge(images[keep-1], rec) < 0 {
+		if i >= keep || len(images) >= keep && CompareAge(images[keep-1], rec) < 0 {
 			out[rec.Tag] = true
 		}
 	}
@@ -103,19 +102,6 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		}
 	}
 	return out
-}
-
-// compareAge orders records by age, the newest first.
-func compareAge(a, b *catalogv1.Record) int {
-	return cmp.Or(pushedAt(b).Compare(pushedAt(a)), cmp.Compare(b.Revision, a.Revision))
-}
-
-// pushedAt returns when a record's target was pushed, or published if that is not known.
-func pushedAt(rec *catalogv1.Record) time.Time {
-	if rec.PushedAt != nil {
-		return rec.PushedAt.AsTime()
-	}
-	return rec.PublishedAt.AsTime()
 }
 
 // signatureKinds are the endings of tags of cosign's scheme.

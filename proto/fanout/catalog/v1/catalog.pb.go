@@ -494,7 +494,8 @@ func (x *Record) GetLifecycle() *Lifecycle {
 type Lifecycle struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ordered_at gives the target its place among the releases of its repository. It is the time of the push if
-	// the registry tells it, else the date of the image if that is plausible. Absent: neither is known.
+	// the registry tells it, else the date of the image if that is plausible, else a time that it shares with its
+	// neighbours. Of equal times, the higher version is newer. Absent: pushed_at counts, or else published_at.
 	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
 	// expired_at is when the last registry of headquarters was found without the tag. Sites that have the image
 	// keep it, and no other site gets it. In a tombstone it means that no site has the image any more.
@@ -2201,7 +2202,9 @@ type Publish struct {
 	// them are removed from the list. The digests are added to the record's history, so that no site mistakes
 	// them for a new push. The record gets a new revision even if its target is unchanged. At least one of the
 	// digests, or the target, must be in the list of conflicts.
-	Settles       []string `protobuf:"bytes,11,rep,name=settles,proto3" json:"settles,omitempty"`
+	Settles []string `protobuf:"bytes,11,rep,name=settles,proto3" json:"settles,omitempty"`
+	// ordered_at has the same meaning as in Lifecycle. It counts only if the target changes. Feature level 5.
+	OrderedAt     *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2309,6 +2312,13 @@ func (x *Publish) GetGroup() string {
 func (x *Publish) GetSettles() []string {
 	if x != nil {
 		return x.Settles
+	}
+	return nil
+}
+
+func (x *Publish) GetOrderedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.OrderedAt
 	}
 	return nil
 }
@@ -7730,7 +7740,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"\x1d\n" +
 	"\x05Found\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x86\x03\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xc1\x03\n" +
 	"\aPublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -7745,7 +7755,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vtraceparent\x18\t \x01(\tR\vtraceparent\x12\x14\n" +
 	"\x05group\x18\n" +
 	" \x01(\tR\x05group\x12\x18\n" +
-	"\asettles\x18\v \x03(\tR\asettles\"\xc7\x01\n" +
+	"\asettles\x18\v \x03(\tR\asettles\x129\n" +
+	"\n" +
+	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\"\xc7\x01\n" +
 	"\tUnpublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8387,133 +8399,134 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 58: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 59: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
 	85,  // 60: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	3,   // 61: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	5,   // 62: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	6,   // 63: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	8,   // 64: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	5,   // 65: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	8,   // 66: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	5,   // 67: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	8,   // 68: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 69: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	10,  // 70: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	13,  // 71: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 72: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	85,  // 73: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	85,  // 74: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	85,  // 75: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	32,  // 76: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	85,  // 77: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 78: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	13,  // 79: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	6,   // 80: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	52,  // 81: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	51,  // 82: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	77,  // 83: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	56,  // 84: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	41,  // 85: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 86: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	9,   // 87: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	13,  // 88: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	43,  // 89: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	42,  // 90: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	32,  // 91: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	35,  // 92: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	52,  // 93: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	72,  // 94: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	5,   // 95: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	6,   // 96: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	85,  // 97: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	10,  // 98: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	8,   // 99: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	51,  // 100: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	77,  // 101: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	77,  // 102: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	24,  // 103: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	25,  // 104: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	94,  // 105: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	95,  // 106: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	74,  // 107: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	56,  // 108: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	72,  // 109: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	58,  // 110: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	45,  // 111: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	86,  // 112: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	46,  // 113: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	46,  // 114: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	49,  // 115: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	86,  // 116: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	84,  // 117: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	47,  // 118: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	48,  // 119: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	86,  // 120: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	86,  // 121: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 122: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 123: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	86,  // 124: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	53,  // 125: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	44,  // 126: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	59,  // 127: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	63,  // 128: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	85,  // 129: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	85,  // 130: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	65,  // 131: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	55,  // 132: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	57,  // 133: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	53,  // 134: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 135: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 136: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	54,  // 137: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 138: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	85,  // 139: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	55,  // 140: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	85,  // 141: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	85,  // 142: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	60,  // 143: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	57,  // 144: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	85,  // 145: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	85,  // 146: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	86,  // 147: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	61,  // 148: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	60,  // 149: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	85,  // 150: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	86,  // 151: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	86,  // 152: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	85,  // 153: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	62,  // 154: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	85,  // 155: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	85,  // 156: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	85,  // 157: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	86,  // 158: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	64,  // 159: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	85,  // 160: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	85,  // 161: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	85,  // 162: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 163: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	52,  // 164: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	70,  // 165: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	71,  // 166: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	86,  // 167: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	69,  // 168: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	86,  // 169: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	62,  // 170: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	85,  // 171: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	72,  // 172: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	85,  // 173: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	51,  // 174: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	51,  // 175: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	85,  // 176: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	85,  // 177: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	78,  // 178: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	85,  // 179: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	79,  // 180: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	77,  // 181: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	77,  // 182: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	183, // [183:183] is the sub-list for method output_type
-	183, // [183:183] is the sub-list for method input_type
-	183, // [183:183] is the sub-list for extension type_name
-	183, // [183:183] is the sub-list for extension extendee
-	0,   // [0:183] is the sub-list for field type_name
+	85,  // 61: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	3,   // 62: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	5,   // 63: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	6,   // 64: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	8,   // 65: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	5,   // 66: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	8,   // 67: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	5,   // 68: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	8,   // 69: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 70: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	10,  // 71: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	13,  // 72: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 73: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	85,  // 74: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	85,  // 75: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	85,  // 76: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	32,  // 77: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	85,  // 78: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 79: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	13,  // 80: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	6,   // 81: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	52,  // 82: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	51,  // 83: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	77,  // 84: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	56,  // 85: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	41,  // 86: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 87: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	9,   // 88: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	13,  // 89: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	43,  // 90: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	42,  // 91: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	32,  // 92: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	35,  // 93: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	52,  // 94: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	72,  // 95: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	5,   // 96: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	6,   // 97: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	85,  // 98: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	10,  // 99: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	8,   // 100: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	51,  // 101: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	77,  // 102: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	77,  // 103: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	24,  // 104: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	25,  // 105: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	94,  // 106: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	95,  // 107: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	74,  // 108: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	56,  // 109: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	72,  // 110: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	58,  // 111: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	45,  // 112: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	86,  // 113: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	46,  // 114: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	46,  // 115: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	49,  // 116: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	86,  // 117: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	84,  // 118: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	47,  // 119: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	48,  // 120: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	86,  // 121: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	86,  // 122: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 123: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 124: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	86,  // 125: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	53,  // 126: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	44,  // 127: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	59,  // 128: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	63,  // 129: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	85,  // 130: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	85,  // 131: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	65,  // 132: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	55,  // 133: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	57,  // 134: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	53,  // 135: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 136: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 137: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	54,  // 138: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 139: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	85,  // 140: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	55,  // 141: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	85,  // 142: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	85,  // 143: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	60,  // 144: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	57,  // 145: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	85,  // 146: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	85,  // 147: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	86,  // 148: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	61,  // 149: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	60,  // 150: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	85,  // 151: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	86,  // 152: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	86,  // 153: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	85,  // 154: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	62,  // 155: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	85,  // 156: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	85,  // 157: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	85,  // 158: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	86,  // 159: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	64,  // 160: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	85,  // 161: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	85,  // 162: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	85,  // 163: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 164: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	52,  // 165: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	70,  // 166: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	71,  // 167: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	86,  // 168: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	69,  // 169: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	86,  // 170: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	62,  // 171: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	85,  // 172: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	72,  // 173: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	85,  // 174: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	51,  // 175: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	51,  // 176: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	85,  // 177: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	85,  // 178: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	78,  // 179: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	85,  // 180: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	79,  // 181: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	77,  // 182: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	77,  // 183: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	184, // [184:184] is the sub-list for method output_type
+	184, // [184:184] is the sub-list for method input_type
+	184, // [184:184] is the sub-list for extension type_name
+	184, // [184:184] is the sub-list for extension extendee
+	0,   // [0:184] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
