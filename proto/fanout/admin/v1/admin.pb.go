@@ -2842,7 +2842,9 @@ type DescribeResponse struct {
 	// Absent if the agent is older.
 	Shown *v1.Record `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
 	// settings are those on which all members of the group agree. Only members of the group know them.
-	Settings      *v1.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *v1.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
+	// keep_rule is absent if the group shows everything, or if its keep counts tags.
+	KeepRule      *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3048,6 +3050,13 @@ func (x *DescribeResponse) GetShown() *v1.Record {
 func (x *DescribeResponse) GetSettings() *v1.GroupSettings {
 	if x != nil {
 		return x.Settings
+	}
+	return nil
+}
+
+func (x *DescribeResponse) GetKeepRule() *v1.KeepRule {
+	if x != nil {
+		return x.KeepRule
 	}
 	return nil
 }
@@ -9848,7 +9857,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"%\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xda\b\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x94\t\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12/\n" +
@@ -9876,7 +9885,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tplatforms\x18\x16 \x03(\tR\tplatforms\x12\"\n" +
 	"\fheadquarters\x18\x17 \x01(\bR\fheadquarters\x12/\n" +
 	"\x05shown\x18\x18 \x01(\v2\x19.fanout.catalog.v1.RecordR\x05shown\x12<\n" +
-	"\bsettings\x18\x19 \x01(\v2 .fanout.catalog.v1.GroupSettingsR\bsettings\"W\n" +
+	"\bsettings\x18\x19 \x01(\v2 .fanout.catalog.v1.GroupSettingsR\bsettings\x128\n" +
+	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\"W\n" +
 	"\rImagesRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -10539,12 +10549,13 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Rollout)(nil),                // 136: fanout.catalog.v1.Rollout
 	(*v1.Policy)(nil),                 // 137: fanout.catalog.v1.Policy
 	(*v1.GroupSettings)(nil),          // 138: fanout.catalog.v1.GroupSettings
-	(*v1.ReleaseFile)(nil),            // 139: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 140: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 141: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 142: fanout.catalog.v1.FreezeException
-	(*durationpb.Duration)(nil),       // 143: google.protobuf.Duration
-	(*v1.JoinToken)(nil),              // 144: fanout.catalog.v1.JoinToken
+	(*v1.KeepRule)(nil),               // 139: fanout.catalog.v1.KeepRule
+	(*v1.ReleaseFile)(nil),            // 140: fanout.catalog.v1.ReleaseFile
+	(*v1.StoredPlan)(nil),             // 141: fanout.catalog.v1.StoredPlan
+	(*v1.Access)(nil),                 // 142: fanout.catalog.v1.Access
+	(*v1.FreezeException)(nil),        // 143: fanout.catalog.v1.FreezeException
+	(*durationpb.Duration)(nil),       // 144: google.protobuf.Duration
+	(*v1.JoinToken)(nil),              // 145: fanout.catalog.v1.JoinToken
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
@@ -10614,169 +10625,170 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	21,  // 64: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	135, // 65: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
 	138, // 66: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	124, // 67: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	124, // 68: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	124, // 69: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	31,  // 70: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	124, // 71: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	124, // 72: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	124, // 73: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	81,  // 74: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	40,  // 75: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	41,  // 76: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	41,  // 77: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	124, // 78: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	41,  // 79: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	124, // 80: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	46,  // 81: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	124, // 82: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	31,  // 83: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	31,  // 84: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	138, // 85: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	134, // 86: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	134, // 87: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	134, // 88: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	69,  // 89: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	70,  // 90: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	71,  // 91: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	72,  // 92: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	75,  // 93: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	119, // 94: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	139, // 95: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	136, // 96: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	82,  // 97: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	80,  // 98: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	81,  // 99: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	78,  // 100: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	124, // 101: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	79,  // 102: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	120, // 103: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	124, // 104: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	75,  // 105: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	84,  // 106: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	75,  // 107: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	136, // 108: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	124, // 109: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	88,  // 110: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	121, // 111: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	11,  // 112: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	136, // 113: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	137, // 114: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	137, // 115: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	137, // 116: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	140, // 117: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	140, // 118: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	141, // 119: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	141, // 120: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	141, // 121: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	124, // 122: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	124, // 123: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	124, // 124: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	142, // 125: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	128, // 126: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	122, // 127: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	143, // 128: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	144, // 129: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	144, // 130: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	79,  // 131: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	124, // 132: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	3,   // 133: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	5,   // 134: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	9,   // 135: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	12,  // 136: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	15,  // 137: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	19,  // 138: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	23,  // 139: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	25,  // 140: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	27,  // 141: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	29,  // 142: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	32,  // 143: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	34,  // 144: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	36,  // 145: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	38,  // 146: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	42,  // 147: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	44,  // 148: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	47,  // 149: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	49,  // 150: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	51,  // 151: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	53,  // 152: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	57,  // 153: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	55,  // 154: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	59,  // 155: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	61,  // 156: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	63,  // 157: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	76,  // 158: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	86,  // 159: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	89,  // 160: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	91,  // 161: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	93,  // 162: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	95,  // 163: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	97,  // 164: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	99,  // 165: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	102, // 166: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	104, // 167: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	108, // 168: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	110, // 169: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	112, // 170: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	114, // 171: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	116, // 172: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	106, // 173: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	65,  // 174: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	67,  // 175: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	73,  // 176: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	83,  // 177: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	0,   // 178: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	4,   // 179: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	6,   // 180: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	10,  // 181: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	13,  // 182: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	16,  // 183: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	20,  // 184: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	24,  // 185: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	26,  // 186: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	28,  // 187: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	30,  // 188: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	33,  // 189: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	35,  // 190: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	37,  // 191: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	39,  // 192: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	43,  // 193: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	45,  // 194: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	48,  // 195: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	50,  // 196: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	52,  // 197: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	54,  // 198: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	58,  // 199: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	56,  // 200: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	60,  // 201: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	62,  // 202: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	64,  // 203: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	77,  // 204: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	87,  // 205: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	90,  // 206: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	92,  // 207: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	94,  // 208: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	96,  // 209: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	98,  // 210: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	100, // 211: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	103, // 212: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	105, // 213: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	109, // 214: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	111, // 215: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	113, // 216: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	115, // 217: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	117, // 218: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	107, // 219: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	66,  // 220: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	68,  // 221: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	74,  // 222: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	85,  // 223: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	1,   // 224: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	179, // [179:225] is the sub-list for method output_type
-	133, // [133:179] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	133, // [133:133] is the sub-list for extension extendee
-	0,   // [0:133] is the sub-list for field type_name
+	139, // 67: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	124, // 68: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	124, // 69: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	124, // 70: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	31,  // 71: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	124, // 72: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	124, // 73: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	124, // 74: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	81,  // 75: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	40,  // 76: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	41,  // 77: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	41,  // 78: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	124, // 79: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	41,  // 80: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	124, // 81: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	46,  // 82: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	124, // 83: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	31,  // 84: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	31,  // 85: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	138, // 86: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	134, // 87: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	134, // 88: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	134, // 89: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	69,  // 90: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	70,  // 91: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	71,  // 92: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	72,  // 93: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	75,  // 94: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	119, // 95: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	140, // 96: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	136, // 97: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	82,  // 98: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	80,  // 99: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	81,  // 100: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	78,  // 101: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	124, // 102: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	79,  // 103: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	120, // 104: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	124, // 105: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	75,  // 106: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	84,  // 107: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	75,  // 108: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	136, // 109: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	124, // 110: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	88,  // 111: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	121, // 112: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	11,  // 113: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	136, // 114: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	137, // 115: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	137, // 116: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	137, // 117: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	141, // 118: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	141, // 119: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	142, // 120: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	142, // 121: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	142, // 122: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	124, // 123: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	124, // 124: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	124, // 125: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	143, // 126: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	128, // 127: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	122, // 128: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	144, // 129: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	145, // 130: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	145, // 131: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	79,  // 132: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	124, // 133: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	3,   // 134: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	5,   // 135: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	9,   // 136: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	12,  // 137: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	15,  // 138: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	19,  // 139: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	23,  // 140: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	25,  // 141: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	27,  // 142: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	29,  // 143: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	32,  // 144: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	34,  // 145: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	36,  // 146: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	38,  // 147: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	42,  // 148: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	44,  // 149: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	47,  // 150: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	49,  // 151: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	51,  // 152: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	53,  // 153: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	57,  // 154: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	55,  // 155: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	59,  // 156: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	61,  // 157: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	63,  // 158: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	76,  // 159: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	86,  // 160: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	89,  // 161: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	91,  // 162: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	93,  // 163: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	95,  // 164: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	97,  // 165: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	99,  // 166: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	102, // 167: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	104, // 168: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	108, // 169: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	110, // 170: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	112, // 171: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	114, // 172: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	116, // 173: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	106, // 174: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	65,  // 175: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	67,  // 176: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	73,  // 177: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	83,  // 178: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	0,   // 179: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	4,   // 180: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	6,   // 181: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	10,  // 182: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	13,  // 183: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	16,  // 184: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	20,  // 185: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	24,  // 186: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	26,  // 187: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	28,  // 188: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	30,  // 189: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	33,  // 190: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	35,  // 191: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	37,  // 192: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	39,  // 193: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	43,  // 194: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	45,  // 195: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	48,  // 196: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	50,  // 197: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	52,  // 198: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	54,  // 199: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	58,  // 200: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	56,  // 201: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	60,  // 202: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	62,  // 203: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	64,  // 204: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	77,  // 205: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	87,  // 206: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	90,  // 207: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	92,  // 208: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	94,  // 209: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	96,  // 210: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	98,  // 211: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	100, // 212: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	103, // 213: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	105, // 214: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	109, // 215: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	111, // 216: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	113, // 217: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	115, // 218: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	117, // 219: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	107, // 220: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	66,  // 221: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	68,  // 222: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	74,  // 223: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	85,  // 224: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	1,   // 225: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	180, // [180:226] is the sub-list for method output_type
+	134, // [134:180] is the sub-list for method input_type
+	134, // [134:134] is the sub-list for extension type_name
+	134, // [134:134] is the sub-list for extension extendee
+	0,   // [0:134] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

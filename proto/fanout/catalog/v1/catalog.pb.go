@@ -81,7 +81,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56, 0}
 }
 
 // Kind says what happened.
@@ -206,7 +206,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -504,7 +504,10 @@ type Lifecycle struct {
 	// has them.
 	Purged []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
 	// pinned_until is when a pin ends. Absent: the record is no pin, or the pin does not end.
-	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
+	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
+	// indexes list the children of the record's targets that are indexes, so that the signatures of a child can
+	// follow its index. The children of an index without an entry are not known.
+	Indexes       []*Index `protobuf:"bytes,10,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -567,6 +570,68 @@ func (x *Lifecycle) GetPinnedUntil() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Lifecycle) GetIndexes() []*Index {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+// Index lists the manifests under an index. Each digest is cut to its first 16 hexadecimal digits.
+type Index struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is that of the index.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// children are the digests of the manifests under it, at any depth.
+	Children      []string `protobuf:"bytes,2,rep,name=children,proto3" json:"children,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Index) Reset() {
+	*x = Index{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Index) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Index) ProtoMessage() {}
+
+func (x *Index) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Index.ProtoReflect.Descriptor instead.
+func (*Index) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Index) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Index) GetChildren() []string {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
 // Position describes how far a group has followed the catalog of headquarters.
 type Position struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -584,7 +649,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -596,7 +661,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -609,7 +674,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{3}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Position) GetEpoch() string {
@@ -651,7 +716,7 @@ type Ancestor struct {
 
 func (x *Ancestor) Reset() {
 	*x = Ancestor{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +728,7 @@ func (x *Ancestor) String() string {
 func (*Ancestor) ProtoMessage() {}
 
 func (x *Ancestor) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +741,7 @@ func (x *Ancestor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ancestor.ProtoReflect.Descriptor instead.
 func (*Ancestor) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{4}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Ancestor) GetPosition() *Position {
@@ -695,14 +760,17 @@ type Subscription struct {
 	Exclude []string `protobuf:"bytes,2,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	// keep is the number of newest tags that the group's own registries keep of each repository; 0: all. It is
 	// not part of the demand, because groups below may need more tags.
-	Keep          uint32 `protobuf:"varint,3,opt,name=keep,proto3" json:"keep,omitempty"`
+	Keep uint32 `protobuf:"varint,3,opt,name=keep,proto3" json:"keep,omitempty"`
+	// tags selects the tags that the group's own registries show. Absent: all. It is not part of the demand
+	// either.
+	Tags          *TagFilter `protobuf:"bytes,4,opt,name=tags,proto3" json:"tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +782,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +795,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{5}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Subscription) GetRepositories() []string {
@@ -751,6 +819,188 @@ func (x *Subscription) GetKeep() uint32 {
 	return 0
 }
 
+func (x *Subscription) GetTags() *TagFilter {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+// TagFilter selects tags by patterns and version ranges.
+type TagFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// include: a tag must match one of these. Empty: all tags do.
+	Include []string `protobuf:"bytes,1,rep,name=include,proto3" json:"include,omitempty"`
+	// exclude: a tag must match none of these, in any repository.
+	Exclude []string `protobuf:"bytes,2,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	// rules replace include in the repositories that they name. A tag must be selected by one of them.
+	Rules         []*TagRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TagFilter) Reset() {
+	*x = TagFilter{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TagFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TagFilter) ProtoMessage() {}
+
+func (x *TagFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TagFilter.ProtoReflect.Descriptor instead.
+func (*TagFilter) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TagFilter) GetInclude() []string {
+	if x != nil {
+		return x.Include
+	}
+	return nil
+}
+
+func (x *TagFilter) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *TagFilter) GetRules() []*TagRule {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+// TagRule selects tags in some repositories.
+type TagRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// repositories are doublestar patterns.
+	Repositories []string `protobuf:"bytes,1,rep,name=repositories,proto3" json:"repositories,omitempty"`
+	// include: a tag must match one of these. Empty: all tags do.
+	Include []string `protobuf:"bytes,2,rep,name=include,proto3" json:"include,omitempty"`
+	// exclude: a tag must match none of these.
+	Exclude       []string `protobuf:"bytes,3,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TagRule) Reset() {
+	*x = TagRule{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TagRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TagRule) ProtoMessage() {}
+
+func (x *TagRule) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TagRule.ProtoReflect.Descriptor instead.
+func (*TagRule) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TagRule) GetRepositories() []string {
+	if x != nil {
+		return x.Repositories
+	}
+	return nil
+}
+
+func (x *TagRule) GetInclude() []string {
+	if x != nil {
+		return x.Include
+	}
+	return nil
+}
+
+func (x *TagRule) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+// KeepRule says that a group uses the rule of feature level 5 for what its own registries show: keep counts the
+// images of the selected tags, and signatures follow their images.
+type KeepRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// tags selects the tags. Absent: all.
+	Tags          *TagFilter `protobuf:"bytes,1,opt,name=tags,proto3" json:"tags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepRule) Reset() {
+	*x = KeepRule{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepRule) ProtoMessage() {}
+
+func (x *KeepRule) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepRule.ProtoReflect.Descriptor instead.
+func (*KeepRule) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *KeepRule) GetTags() *TagFilter {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
 // Scope is the union of the subscriptions of a group and of all groups below it. An empty union selects
 // nothing.
 type Scope struct {
@@ -763,7 +1013,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +1025,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +1038,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{6}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Scope) GetAnyOf() []*Subscription {
@@ -826,7 +1076,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +1088,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +1101,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{7}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Member) GetSite() string {
@@ -931,7 +1181,7 @@ type GroupSettings struct {
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1193,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1206,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{8}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GroupSettings) GetLabels() map[string]string {
@@ -1020,7 +1270,7 @@ type PublishSettings struct {
 
 func (x *PublishSettings) Reset() {
 	*x = PublishSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1032,7 +1282,7 @@ func (x *PublishSettings) String() string {
 func (*PublishSettings) ProtoMessage() {}
 
 func (x *PublishSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1045,7 +1295,7 @@ func (x *PublishSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishSettings.ProtoReflect.Descriptor instead.
 func (*PublishSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{9}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PublishSettings) GetRepositories() []string {
@@ -1096,7 +1346,7 @@ type DriftSettings struct {
 
 func (x *DriftSettings) Reset() {
 	*x = DriftSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1358,7 @@ func (x *DriftSettings) String() string {
 func (*DriftSettings) ProtoMessage() {}
 
 func (x *DriftSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1371,7 @@ func (x *DriftSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriftSettings.ProtoReflect.Descriptor instead.
 func (*DriftSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DriftSettings) GetChanged() string {
@@ -1151,14 +1401,17 @@ type Group struct {
 	// sites are the sites of the group, sorted.
 	Sites []*GroupSite `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
 	// keep is the number of newest tags that the group's own registries keep of each repository; 0: all.
-	Keep          uint32 `protobuf:"varint,5,opt,name=keep,proto3" json:"keep,omitempty"`
+	Keep uint32 `protobuf:"varint,5,opt,name=keep,proto3" json:"keep,omitempty"`
+	// keep_rule is absent if the group shows everything, or if its keep counts tags. An older agent keeps it as
+	// unknown data, and writes the same bytes.
+	KeepRule      *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1170,7 +1423,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1183,7 +1436,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Group) GetPath() string {
@@ -1221,6 +1474,13 @@ func (x *Group) GetKeep() uint32 {
 	return 0
 }
 
+func (x *Group) GetKeepRule() *KeepRule {
+	if x != nil {
+		return x.KeepRule
+	}
+	return nil
+}
+
 // GroupSite is a site of a group.
 type GroupSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1234,7 +1494,7 @@ type GroupSite struct {
 
 func (x *GroupSite) Reset() {
 	*x = GroupSite{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1506,7 @@ func (x *GroupSite) String() string {
 func (*GroupSite) ProtoMessage() {}
 
 func (x *GroupSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1519,7 @@ func (x *GroupSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSite.ProtoReflect.Descriptor instead.
 func (*GroupSite) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GroupSite) GetSite() string {
@@ -1299,7 +1559,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1571,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1584,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Command) GetTime() *timestamppb.Timestamp {
@@ -1409,7 +1669,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1681,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1694,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Change) GetKind() isChange_Kind {
@@ -1989,7 +2249,7 @@ type ReplaceRecords struct {
 
 func (x *ReplaceRecords) Reset() {
 	*x = ReplaceRecords{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2261,7 @@ func (x *ReplaceRecords) String() string {
 func (*ReplaceRecords) ProtoMessage() {}
 
 func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2274,7 @@ func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecords.ProtoReflect.Descriptor instead.
 func (*ReplaceRecords) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReplaceRecords) GetRecords() []*ReplaceRecord {
@@ -2037,7 +2297,7 @@ type ReplaceRecord struct {
 
 func (x *ReplaceRecord) Reset() {
 	*x = ReplaceRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2309,7 @@ func (x *ReplaceRecord) String() string {
 func (*ReplaceRecord) ProtoMessage() {}
 
 func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2322,7 @@ func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecord.ProtoReflect.Descriptor instead.
 func (*ReplaceRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReplaceRecord) GetRecord() *Record {
@@ -2092,7 +2352,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2364,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2377,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -2138,7 +2398,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2410,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2423,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Found) GetEpoch() string {
@@ -2204,14 +2464,16 @@ type Publish struct {
 	// digests, or the target, must be in the list of conflicts.
 	Settles []string `protobuf:"bytes,11,rep,name=settles,proto3" json:"settles,omitempty"`
 	// ordered_at has the same meaning as in Lifecycle. It counts only if the target changes. Feature level 5.
-	OrderedAt     *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
+	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
+	// children are the digests of the manifests under the target, if it is an index. Feature level 5.
+	Children      []string `protobuf:"bytes,30,rep,name=children,proto3" json:"children,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Publish) Reset() {
 	*x = Publish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2485,7 @@ func (x *Publish) String() string {
 func (*Publish) ProtoMessage() {}
 
 func (x *Publish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2498,7 @@ func (x *Publish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Publish.ProtoReflect.Descriptor instead.
 func (*Publish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Publish) GetRevision() uint64 {
@@ -2323,6 +2585,13 @@ func (x *Publish) GetOrderedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Publish) GetChildren() []string {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
 // Unpublish makes a record a tombstone.
 type Unpublish struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2347,7 +2616,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2628,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2641,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -2455,7 +2724,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2736,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2749,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -2559,7 +2828,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2840,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2853,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -2635,7 +2904,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2647,7 +2916,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2660,7 +2929,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -2688,7 +2957,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +2969,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +2982,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -2734,7 +3003,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2746,7 +3015,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2759,7 +3028,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -2780,7 +3049,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +3061,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +3074,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -2826,7 +3095,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +3107,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +3120,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -2872,7 +3141,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +3153,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3166,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -2919,7 +3188,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3200,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3213,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -2991,7 +3260,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3272,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3285,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -3124,7 +3393,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3405,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3418,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -3182,7 +3451,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3194,7 +3463,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3207,7 +3476,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -3252,7 +3521,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3533,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3546,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -3339,7 +3608,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3351,7 +3620,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3364,7 +3633,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -3413,7 +3682,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3694,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3707,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -3480,7 +3749,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +3761,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +3774,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -3553,7 +3822,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3834,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3847,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -3690,7 +3959,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +3971,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3715,7 +3984,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -3951,7 +4220,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4232,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4245,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -4158,7 +4427,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4170,7 +4439,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4183,7 +4452,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -4206,7 +4475,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4218,7 +4487,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4231,7 +4500,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -4266,7 +4535,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4278,7 +4547,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4291,7 +4560,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Plan) GetName() string {
@@ -4360,7 +4629,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4372,7 +4641,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4385,7 +4654,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Wave) GetName() string {
@@ -4495,7 +4764,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4776,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4789,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -4575,7 +4844,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4856,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4869,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -4632,7 +4901,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4644,7 +4913,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4657,7 +4926,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Check) GetUrl() string {
@@ -4734,7 +5003,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +5015,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +5028,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Window) GetAllow() []string {
@@ -4791,7 +5060,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +5072,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +5085,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -4879,7 +5148,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +5160,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5173,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Policy) GetName() string {
@@ -5004,7 +5273,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5285,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5298,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Rollout) GetId() string {
@@ -5212,7 +5481,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5224,7 +5493,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5237,7 +5506,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -5325,7 +5594,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5337,7 +5606,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5350,7 +5619,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -5392,7 +5661,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5673,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5686,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -5466,7 +5735,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5747,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5760,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -5539,7 +5808,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5551,7 +5820,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5564,7 +5833,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Undone) GetBy() string {
@@ -5612,7 +5881,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5624,7 +5893,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5637,7 +5906,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -5694,7 +5963,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5706,7 +5975,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5719,7 +5988,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -5795,7 +6064,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5807,7 +6076,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5820,7 +6089,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Exception) GetPast() string {
@@ -5886,7 +6155,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5898,7 +6167,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5911,7 +6180,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -6025,7 +6294,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6037,7 +6306,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6050,7 +6319,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -6128,7 +6397,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6140,7 +6409,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6153,7 +6422,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -6257,7 +6526,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6269,7 +6538,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6282,7 +6551,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -6342,7 +6611,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6623,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6636,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -6459,7 +6728,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6471,7 +6740,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6484,7 +6753,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -6539,7 +6808,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6551,7 +6820,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6564,7 +6833,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -6635,7 +6904,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6647,7 +6916,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6660,7 +6929,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -6725,7 +6994,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6737,7 +7006,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6750,7 +7019,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -6786,7 +7055,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6798,7 +7067,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6811,7 +7080,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -6865,7 +7134,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +7146,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +7159,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -6957,7 +7226,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6969,7 +7238,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6982,7 +7251,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -7017,7 +7286,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7029,7 +7298,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7042,7 +7311,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -7069,7 +7338,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7081,7 +7350,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7094,7 +7363,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -7138,7 +7407,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7150,7 +7419,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7163,7 +7432,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetPlan) GetName() string {
@@ -7195,7 +7464,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7207,7 +7476,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7220,7 +7489,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -7265,7 +7534,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7277,7 +7546,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7290,7 +7559,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -7354,7 +7623,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7366,7 +7635,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7379,7 +7648,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7436,7 +7705,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7448,7 +7717,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7461,7 +7730,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -7510,7 +7779,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7791,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7804,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -7556,7 +7825,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7568,7 +7837,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7581,7 +7850,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -7625,25 +7894,41 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xd8\x01\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\x8c\x02\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
 	"\n" +
 	"expired_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\texpiredAt\x12\x16\n" +
 	"\x06purged\x18\x03 \x03(\tR\x06purged\x12=\n" +
-	"\fpinned_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"d\n" +
+	"\fpinned_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x122\n" +
+	"\aindexes\x18\n" +
+	" \x03(\v2\x18.fanout.catalog.v1.IndexR\aindexes\";\n" +
+	"\x05Index\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
+	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +
 	"\bPosition\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\fR\x03sum\x12\x14\n" +
 	"\x05scope\x18\x04 \x01(\tR\x05scope\"C\n" +
 	"\bAncestor\x127\n" +
-	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\"`\n" +
+	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\"\x92\x01\n" +
 	"\fSubscription\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x12\n" +
-	"\x04keep\x18\x03 \x01(\rR\x04keep\"?\n" +
+	"\x04keep\x18\x03 \x01(\rR\x04keep\x120\n" +
+	"\x04tags\x18\x04 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"q\n" +
+	"\tTagFilter\x12\x18\n" +
+	"\ainclude\x18\x01 \x03(\tR\ainclude\x12\x18\n" +
+	"\aexclude\x18\x02 \x03(\tR\aexclude\x120\n" +
+	"\x05rules\x18\x03 \x03(\v2\x1a.fanout.catalog.v1.TagRuleR\x05rules\"a\n" +
+	"\aTagRule\x12\"\n" +
+	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
+	"\ainclude\x18\x02 \x03(\tR\ainclude\x12\x18\n" +
+	"\aexclude\x18\x03 \x03(\tR\aexclude\"<\n" +
+	"\bKeepRule\x120\n" +
+	"\x04tags\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"?\n" +
 	"\x05Scope\x126\n" +
 	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xf5\x01\n" +
 	"\x06Member\x12\x12\n" +
@@ -7673,13 +7958,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06copies\x18\x05 \x01(\rR\x06copies\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\tR\adeleted\"\x8e\x02\n" +
+	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xc8\x02\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12<\n" +
 	"\x06labels\x18\x02 \x03(\v2$.fanout.catalog.v1.Group.LabelsEntryR\x06labels\x120\n" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x122\n" +
 	"\x05sites\x18\x04 \x03(\v2\x1c.fanout.catalog.v1.GroupSiteR\x05sites\x12\x12\n" +
-	"\x04keep\x18\x05 \x01(\rR\x04keep\x1a9\n" +
+	"\x04keep\x18\x05 \x01(\rR\x04keep\x128\n" +
+	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
@@ -7740,7 +8026,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"\x1d\n" +
 	"\x05Found\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xc1\x03\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xdd\x03\n" +
 	"\aPublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -7757,7 +8043,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x01(\tR\x05group\x12\x18\n" +
 	"\asettles\x18\v \x03(\tR\asettles\x129\n" +
 	"\n" +
-	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\"\xc7\x01\n" +
+	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x12\x1a\n" +
+	"\bchildren\x18\x1e \x03(\tR\bchildren\"\xc7\x01\n" +
 	"\tUnpublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8238,295 +8525,304 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
 	(*Descriptor)(nil),            // 2: fanout.catalog.v1.Descriptor
 	(*Record)(nil),                // 3: fanout.catalog.v1.Record
 	(*Lifecycle)(nil),             // 4: fanout.catalog.v1.Lifecycle
-	(*Position)(nil),              // 5: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 6: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 7: fanout.catalog.v1.Subscription
-	(*Scope)(nil),                 // 8: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 9: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 10: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 11: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 12: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 13: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 14: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 15: fanout.catalog.v1.Command
-	(*Change)(nil),                // 16: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 17: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 18: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 19: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 20: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 21: fanout.catalog.v1.Publish
-	(*Unpublish)(nil),             // 22: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 23: fanout.catalog.v1.Import
-	(*ResyncProgress)(nil),        // 24: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 25: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 26: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 27: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 28: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 29: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 30: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 31: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 32: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 33: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 34: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 35: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 36: fanout.catalog.v1.NoteDeletion
-	(*SettleDeletion)(nil),        // 37: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 38: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 39: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 40: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 41: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 42: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 43: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 44: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 45: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 46: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 47: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 48: fanout.catalog.v1.Check
-	(*Window)(nil),                // 49: fanout.catalog.v1.Window
-	(*Release)(nil),               // 50: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 51: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 52: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 53: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 54: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 55: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 56: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 57: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 58: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 59: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 60: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 61: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 62: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 63: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 64: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 65: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 66: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 67: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 68: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 69: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 70: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 71: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 72: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 73: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 74: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 75: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 76: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 77: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 78: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 79: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 80: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 81: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 82: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 83: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 84: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 85: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 86: google.protobuf.Duration
-	(*Signature)(nil),             // 87: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 88: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 89: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 90: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 91: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 92: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 93: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 94: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 95: fanout.catalog.v1.JoinToken
+	(*Index)(nil),                 // 5: fanout.catalog.v1.Index
+	(*Position)(nil),              // 6: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 7: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 8: fanout.catalog.v1.Subscription
+	(*TagFilter)(nil),             // 9: fanout.catalog.v1.TagFilter
+	(*TagRule)(nil),               // 10: fanout.catalog.v1.TagRule
+	(*KeepRule)(nil),              // 11: fanout.catalog.v1.KeepRule
+	(*Scope)(nil),                 // 12: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 13: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 14: fanout.catalog.v1.GroupSettings
+	(*PublishSettings)(nil),       // 15: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 16: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 17: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 18: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 19: fanout.catalog.v1.Command
+	(*Change)(nil),                // 20: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 21: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 22: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 23: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 24: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 25: fanout.catalog.v1.Publish
+	(*Unpublish)(nil),             // 26: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 27: fanout.catalog.v1.Import
+	(*ResyncProgress)(nil),        // 28: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 29: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 30: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 31: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 32: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 33: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 34: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 35: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 36: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 37: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 38: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 39: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 40: fanout.catalog.v1.NoteDeletion
+	(*SettleDeletion)(nil),        // 41: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 42: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 43: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 44: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 45: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 46: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 47: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 48: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 49: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 50: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 51: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 52: fanout.catalog.v1.Check
+	(*Window)(nil),                // 53: fanout.catalog.v1.Window
+	(*Release)(nil),               // 54: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 55: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 56: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 57: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 58: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 59: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 60: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 61: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 62: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 63: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 64: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 65: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 66: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 67: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 68: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 69: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 70: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 71: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 72: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 73: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 74: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 75: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 76: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 77: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 78: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 79: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 80: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 81: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 82: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 83: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 84: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 85: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 86: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 87: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 88: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 89: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 90: google.protobuf.Duration
+	(*Signature)(nil),             // 91: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 92: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 93: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 94: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 95: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 96: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 97: fanout.catalog.v1.SetAuthority
+	(*Access)(nil),                // 98: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 99: fanout.catalog.v1.JoinToken
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	85,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	85,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	86,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	87,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	89,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	89,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	54,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	90,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	91,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	85,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	85,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	85,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
-	5,   // 11: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	7,   // 12: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	82,  // 13: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	7,   // 14: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	11,  // 15: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	12,  // 16: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	86,  // 17: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	83,  // 18: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	8,   // 19: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	14,  // 20: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	85,  // 21: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	16,  // 22: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	20,  // 23: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	21,  // 24: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	22,  // 25: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	23,  // 26: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	26,  // 27: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	27,  // 28: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	28,  // 29: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	29,  // 30: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	30,  // 31: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	31,  // 32: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	33,  // 33: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	34,  // 34: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	38,  // 35: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	39,  // 36: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	36,  // 37: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	37,  // 38: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	66,  // 39: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	67,  // 40: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	68,  // 41: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	76,  // 42: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	80,  // 43: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	81,  // 44: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	19,  // 45: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	88,  // 46: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	17,  // 47: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	89,  // 48: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	90,  // 49: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	91,  // 50: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	92,  // 51: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	93,  // 52: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	73,  // 53: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	75,  // 54: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	78,  // 55: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	18,  // 56: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 57: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 58: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 59: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	85,  // 60: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	85,  // 61: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	3,   // 62: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	5,   // 63: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	6,   // 64: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	8,   // 65: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	5,   // 66: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	8,   // 67: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	5,   // 68: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	8,   // 69: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 70: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	10,  // 71: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	13,  // 72: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 73: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	85,  // 74: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	85,  // 75: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	85,  // 76: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	32,  // 77: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	85,  // 78: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 79: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	13,  // 80: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	6,   // 81: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	52,  // 82: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	51,  // 83: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	77,  // 84: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	56,  // 85: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	41,  // 86: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 87: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	9,   // 88: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	13,  // 89: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	43,  // 90: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	42,  // 91: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	32,  // 92: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	35,  // 93: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	52,  // 94: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	72,  // 95: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	5,   // 96: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	6,   // 97: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	85,  // 98: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	10,  // 99: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	8,   // 100: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	51,  // 101: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	77,  // 102: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	77,  // 103: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	24,  // 104: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	25,  // 105: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	94,  // 106: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	95,  // 107: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	74,  // 108: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	56,  // 109: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	72,  // 110: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	58,  // 111: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	45,  // 112: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	86,  // 113: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	46,  // 114: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	46,  // 115: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	49,  // 116: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	86,  // 117: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	84,  // 118: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	47,  // 119: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	48,  // 120: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	86,  // 121: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	86,  // 122: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 123: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 124: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	86,  // 125: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	53,  // 126: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	44,  // 127: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	59,  // 128: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	63,  // 129: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	85,  // 130: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	85,  // 131: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	65,  // 132: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	55,  // 133: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	57,  // 134: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	53,  // 135: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 136: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 137: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	54,  // 138: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 139: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	85,  // 140: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	55,  // 141: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	85,  // 142: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	85,  // 143: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	60,  // 144: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	57,  // 145: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	85,  // 146: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	85,  // 147: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	86,  // 148: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	61,  // 149: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	60,  // 150: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	85,  // 151: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	86,  // 152: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	86,  // 153: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	85,  // 154: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	62,  // 155: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	85,  // 156: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	85,  // 157: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	85,  // 158: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	86,  // 159: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	64,  // 160: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	85,  // 161: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	85,  // 162: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	85,  // 163: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 164: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	52,  // 165: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	70,  // 166: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	71,  // 167: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	86,  // 168: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	69,  // 169: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	86,  // 170: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	62,  // 171: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	85,  // 172: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	72,  // 173: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	85,  // 174: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	51,  // 175: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	51,  // 176: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	85,  // 177: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	85,  // 178: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	78,  // 179: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	85,  // 180: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	79,  // 181: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	77,  // 182: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	77,  // 183: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	184, // [184:184] is the sub-list for method output_type
-	184, // [184:184] is the sub-list for method input_type
-	184, // [184:184] is the sub-list for extension type_name
-	184, // [184:184] is the sub-list for extension extendee
-	0,   // [0:184] is the sub-list for field type_name
+	89,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	89,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	89,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
+	6,   // 12: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	9,   // 13: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	10,  // 14: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	9,   // 15: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	8,   // 16: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	86,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	8,   // 18: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	15,  // 19: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	16,  // 20: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	90,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	87,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	12,  // 23: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 24: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	11,  // 25: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	89,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	20,  // 27: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	24,  // 28: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	25,  // 29: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	26,  // 30: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	27,  // 31: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	30,  // 32: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	31,  // 33: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	32,  // 34: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	33,  // 35: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	34,  // 36: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	35,  // 37: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	37,  // 38: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	38,  // 39: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	42,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	43,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	40,  // 42: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	41,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	70,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	71,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	72,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	80,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	84,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	85,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	23,  // 50: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	92,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	21,  // 52: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	93,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	94,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	95,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	96,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	97,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	77,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	79,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	82,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	22,  // 61: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 62: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 63: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 64: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	89,  // 65: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	89,  // 66: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	3,   // 67: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 68: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 69: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	12,  // 70: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 71: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	12,  // 72: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 73: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	12,  // 74: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 75: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	14,  // 76: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 77: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 78: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	89,  // 79: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	89,  // 80: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	89,  // 81: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	36,  // 82: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	89,  // 83: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 84: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	17,  // 85: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 86: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	56,  // 87: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	55,  // 88: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	81,  // 89: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	60,  // 90: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	45,  // 91: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 92: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	13,  // 93: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	17,  // 94: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	47,  // 95: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	46,  // 96: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	36,  // 97: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	39,  // 98: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	56,  // 99: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	76,  // 100: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 101: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 102: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	89,  // 103: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	14,  // 104: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 105: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	55,  // 106: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	81,  // 107: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	81,  // 108: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	28,  // 109: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	29,  // 110: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	98,  // 111: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	99,  // 112: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	78,  // 113: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	60,  // 114: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	76,  // 115: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	62,  // 116: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	49,  // 117: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	90,  // 118: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	50,  // 119: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	50,  // 120: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	53,  // 121: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	90,  // 122: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	88,  // 123: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	51,  // 124: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	52,  // 125: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	90,  // 126: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	90,  // 127: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 128: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 129: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	90,  // 130: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	57,  // 131: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	48,  // 132: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	63,  // 133: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	67,  // 134: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	89,  // 135: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	89,  // 136: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	69,  // 137: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	59,  // 138: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	61,  // 139: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	57,  // 140: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 141: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 142: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	58,  // 143: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 144: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	89,  // 145: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	59,  // 146: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	89,  // 147: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	89,  // 148: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	64,  // 149: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	61,  // 150: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	89,  // 151: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	89,  // 152: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	90,  // 153: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	65,  // 154: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	64,  // 155: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	89,  // 156: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	90,  // 157: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	90,  // 158: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	89,  // 159: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	66,  // 160: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	89,  // 161: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	89,  // 162: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	89,  // 163: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	90,  // 164: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	68,  // 165: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	89,  // 166: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	89,  // 167: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	89,  // 168: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 169: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	56,  // 170: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	74,  // 171: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	75,  // 172: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	90,  // 173: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	73,  // 174: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	90,  // 175: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	66,  // 176: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	89,  // 177: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	76,  // 178: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	89,  // 179: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	55,  // 180: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	55,  // 181: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	89,  // 182: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	89,  // 183: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	82,  // 184: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	89,  // 185: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	83,  // 186: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	81,  // 187: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	81,  // 188: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	189, // [189:189] is the sub-list for method output_type
+	189, // [189:189] is the sub-list for method input_type
+	189, // [189:189] is the sub-list for extension type_name
+	189, // [189:189] is the sub-list for extension extendee
+	0,   // [0:189] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -8536,7 +8832,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	}
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
-	file_fanout_catalog_v1_catalog_proto_msgTypes[14].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{
 		(*Change_Found)(nil),
 		(*Change_Publish)(nil),
 		(*Change_Unpublish)(nil),
@@ -8571,8 +8867,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetPlan)(nil),
 		(*Change_AddFreezeException)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[21].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[38].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[42].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -8584,7 +8880,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[48].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -8594,7 +8890,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   83,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1795,7 +1795,9 @@ type GroupHealth struct {
 	// the last known values. Otherwise they come from the group's own leader.
 	Lost bool `protobuf:"varint,23,opt,name=lost,proto3" json:"lost,omitempty"`
 	// received is the part of its demand whose records the group has received. Absent: all of it, or not known.
-	Received      *v1.Scope `protobuf:"bytes,24,opt,name=received,proto3" json:"received,omitempty"`
+	Received *v1.Scope `protobuf:"bytes,24,opt,name=received,proto3" json:"received,omitempty"`
+	// keep_rule is absent if the group shows everything, or if its keep counts tags.
+	KeepRule      *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1959,6 +1961,13 @@ func (x *GroupHealth) GetLost() bool {
 func (x *GroupHealth) GetReceived() *v1.Scope {
 	if x != nil {
 		return x.Received
+	}
+	return nil
+}
+
+func (x *GroupHealth) GetKeepRule() *v1.KeepRule {
+	if x != nil {
+		return x.KeepRule
 	}
 	return nil
 }
@@ -4398,7 +4407,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x9e\x06\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd8\x06\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -4419,7 +4428,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\aparents\x18\x15 \x03(\tR\aparents\x12)\n" +
 	"\x10fallback_parents\x18\x16 \x03(\tR\x0ffallbackParents\x12\x12\n" +
 	"\x04lost\x18\x17 \x01(\bR\x04lost\x124\n" +
-	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x1a9\n" +
+	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x128\n" +
+	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x0f\n" +
@@ -4716,8 +4726,9 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.Freeze)(nil),             // 58: fanout.catalog.v1.Freeze
 	(*v1.Access)(nil),             // 59: fanout.catalog.v1.Access
 	(*v1.GroupSite)(nil),          // 60: fanout.catalog.v1.GroupSite
-	(*v1.Member)(nil),             // 61: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 62: fanout.catalog.v1.Change
+	(*v1.KeepRule)(nil),           // 61: fanout.catalog.v1.KeepRule
+	(*v1.Member)(nil),             // 62: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 63: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	51, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
@@ -4766,67 +4777,68 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	58, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
 	57, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
 	53, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	57, // 46: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	26, // 47: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	26, // 48: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	57, // 49: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	57, // 50: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	57, // 51: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	57, // 52: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	53, // 53: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	57, // 54: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	29, // 55: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	25, // 56: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	57, // 57: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	24, // 58: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	57, // 59: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	57, // 60: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	57, // 61: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	29, // 62: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	30, // 63: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	28, // 64: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	57, // 65: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	61, // 66: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21, // 67: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	33, // 68: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	48, // 69: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	35, // 70: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15, // 71: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15, // 72: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18, // 73: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19, // 74: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	33, // 75: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,  // 76: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	62, // 77: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	38, // 78: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	51, // 79: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	49, // 80: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	50, // 81: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	42, // 82: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	39, // 83: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	43, // 84: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	61, // 85: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	40, // 86: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	44, // 87: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,  // 88: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	32, // 89: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	36, // 90: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,  // 91: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,  // 92: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	39, // 93: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,  // 94: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11, // 95: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	34, // 96: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	37, // 97: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,  // 98: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,  // 99: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	40, // 100: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,  // 101: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	95, // [95:102] is the sub-list for method output_type
-	88, // [88:95] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	61, // 46: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	57, // 47: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	26, // 48: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	26, // 49: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	57, // 50: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	57, // 51: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	57, // 52: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	57, // 53: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	53, // 54: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	57, // 55: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	29, // 56: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	25, // 57: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	57, // 58: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	24, // 59: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	57, // 60: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	57, // 61: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	57, // 62: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	29, // 63: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	30, // 64: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	28, // 65: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	57, // 66: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	62, // 67: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	21, // 68: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	33, // 69: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	48, // 70: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	35, // 71: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	15, // 72: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	15, // 73: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	18, // 74: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	19, // 75: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	33, // 76: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	2,  // 77: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	63, // 78: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	38, // 79: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	51, // 80: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	49, // 81: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	50, // 82: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	42, // 83: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	39, // 84: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	43, // 85: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	62, // 86: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	40, // 87: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	44, // 88: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,  // 89: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	32, // 90: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	36, // 91: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,  // 92: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,  // 93: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	39, // 94: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,  // 95: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11, // 96: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	34, // 97: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	37, // 98: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,  // 99: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,  // 100: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	40, // 101: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,  // 102: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	96, // [96:103] is the sub-list for method output_type
+	89, // [89:96] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
