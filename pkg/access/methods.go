@@ -88,6 +88,7 @@ var Methods = map[string]Method{
 	adminService + "Doctor":    {Agents: Members, Verb: View},
 	adminService + "Ready":     {Agents: Members | Above, Verb: View},
 	adminService + "Receipts":  {Agents: Members | Above, Verb: View},
+	adminService + "Unused":    {Agents: Members | Above, Verb: View},
 	adminService + "Verify":    {Agents: Members | Above, Verb: View, VerbOf: verifyVerb},
 
 	adminService + "Publish":          {Agents: Members, Verb: Publish},

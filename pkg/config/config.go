@@ -154,6 +154,7 @@ type Publish struct {
 	Exclude      []string `yaml:"exclude"`
 	Existing     string   `yaml:"existing"`
 	Deletes      string   `yaml:"deletes"`
+	DeleteLimit  int      `yaml:"deleteLimit"`
 	Copies       int      `yaml:"copies"`
 }
 

@@ -25,6 +25,7 @@ func (c *Config) findFaults(v *validator) {
 	v.rate("limits.download", c.Limits.Download)
 	v.rate("limits.upload", c.Limits.Upload)
 	v.number("subscribe.keep", c.Subscribe.Keep)
+	v.number("publish.deleteLimit", c.Publish.DeleteLimit)
 	v.number("publish.copies", c.Publish.Copies)
 	v.labels(c.Labels)
 	if isNull(v.value("rollouts.checks")) && c.Headquarters() {

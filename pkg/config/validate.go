@@ -345,6 +345,9 @@ func (c *Config) validatePolicy(v *validator) {
 	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
+	if n := c.Publish.DeleteLimit; n < 0 || n > 1_000_000 {
+		v.fail("publish.deleteLimit", "is %d; write a number of tags up to 1000000, or 0 for the default", n)
+	}
 	if c.Publish.Copies < 1 {
 		v.fail("publish.copies", "is %d; write at least 1", c.Publish.Copies)
 	}

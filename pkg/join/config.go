@@ -293,8 +293,12 @@ func (s *Site) settings() (out []entry) {
 	// A list that is empty means something else than one that is missing.
 	list := func(key string, l []string) entry { return entry{key, append([]string{}, l...)} }
 	if p := in.GetPublish(); p != nil && len(s.Parents) == 0 {
-		out = append(out, entry{"publish", []entry{list("repositories", p.GetRepositories()), list("exclude", p.GetExclude()),
-			{"existing", p.GetExisting()}, {"deletes", p.GetDeletes()}, {"copies", p.GetCopies()}}})
+		keys := []entry{list("repositories", p.GetRepositories()), list("exclude", p.GetExclude()),
+			{"existing", p.GetExisting()}, {"deletes", p.GetDeletes()}, {"copies", p.GetCopies()}}
+		if n := p.GetDeleteLimit(); n > 0 {
+			keys = append(keys, entry{"deleteLimit", n})
+		}
+		out = append(out, entry{"publish", keys})
 	}
 	if sub := in.GetSubscribe(); sub != nil {
 		out = append(out, entry{"subscribe", []entry{list("repositories", sub.GetRepositories()),

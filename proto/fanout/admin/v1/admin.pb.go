@@ -27,6 +27,117 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// UnusedRequest names expired records by their revisions.
+type UnusedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// epoch is the epoch of the revisions.
+	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// runs are pairs of numbers: how many revisions to skip, starting at 0, and how many of the next ones are meant.
+	// They name at most 50,000 revisions.
+	Runs []uint64 `protobuf:"varint,2,rep,packed,name=runs,proto3" json:"runs,omitempty"`
+	// here asks only about the agent's own registry.
+	Here          bool `protobuf:"varint,3,opt,name=here,proto3" json:"here,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnusedRequest) Reset() {
+	*x = UnusedRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnusedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnusedRequest) ProtoMessage() {}
+
+func (x *UnusedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnusedRequest.ProtoReflect.Descriptor instead.
+func (*UnusedRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *UnusedRequest) GetEpoch() string {
+	if x != nil {
+		return x.Epoch
+	}
+	return ""
+}
+
+func (x *UnusedRequest) GetRuns() []uint64 {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *UnusedRequest) GetHere() bool {
+	if x != nil {
+		return x.Here
+	}
+	return false
+}
+
+// UnusedResponse names the expired records that no site has.
+type UnusedResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// runs have the same form as in the request.
+	Runs          []uint64 `protobuf:"varint,1,rep,packed,name=runs,proto3" json:"runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnusedResponse) Reset() {
+	*x = UnusedResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnusedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnusedResponse) ProtoMessage() {}
+
+func (x *UnusedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnusedResponse.ProtoReflect.Descriptor instead.
+func (*UnusedResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *UnusedResponse) GetRuns() []uint64 {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
 // ReceiptsRequest asks a site for receipts.
 type ReceiptsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -45,7 +156,7 @@ type ReceiptsRequest struct {
 
 func (x *ReceiptsRequest) Reset() {
 	*x = ReceiptsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[0]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -57,7 +168,7 @@ func (x *ReceiptsRequest) String() string {
 func (*ReceiptsRequest) ProtoMessage() {}
 
 func (x *ReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[0]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -70,7 +181,7 @@ func (x *ReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ReceiptsRequest) GetSite() string {
@@ -109,7 +220,7 @@ type ReceiptsResponse struct {
 
 func (x *ReceiptsResponse) Reset() {
 	*x = ReceiptsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[1]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -121,7 +232,7 @@ func (x *ReceiptsResponse) String() string {
 func (*ReceiptsResponse) ProtoMessage() {}
 
 func (x *ReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[1]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -134,7 +245,7 @@ func (x *ReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReceiptsResponse) GetReceipts() []*DeliveryReceipt {
@@ -181,7 +292,7 @@ type DeliveryReceipt struct {
 
 func (x *DeliveryReceipt) Reset() {
 	*x = DeliveryReceipt{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[2]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -193,7 +304,7 @@ func (x *DeliveryReceipt) String() string {
 func (*DeliveryReceipt) ProtoMessage() {}
 
 func (x *DeliveryReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[2]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -206,7 +317,7 @@ func (x *DeliveryReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryReceipt.ProtoReflect.Descriptor instead.
 func (*DeliveryReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{2}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DeliveryReceipt) GetRef() string {
@@ -283,7 +394,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -295,7 +406,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -308,7 +419,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{3}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PublishRequest) GetRef() string {
@@ -390,7 +501,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +513,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +526,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{4}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PublishResponse) GetRef() string {
@@ -543,7 +654,7 @@ type TreeRequest struct {
 
 func (x *TreeRequest) Reset() {
 	*x = TreeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +666,7 @@ func (x *TreeRequest) String() string {
 func (*TreeRequest) ProtoMessage() {}
 
 func (x *TreeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +679,7 @@ func (x *TreeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeRequest.ProtoReflect.Descriptor instead.
 func (*TreeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TreeRequest) GetGroup() string {
@@ -614,7 +725,7 @@ type TreeResponse struct {
 
 func (x *TreeResponse) Reset() {
 	*x = TreeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +737,7 @@ func (x *TreeResponse) String() string {
 func (*TreeResponse) ProtoMessage() {}
 
 func (x *TreeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +750,7 @@ func (x *TreeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeResponse.ProtoReflect.Descriptor instead.
 func (*TreeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TreeResponse) GetAsOf() *timestamppb.Timestamp {
@@ -753,7 +864,7 @@ type TreeGroup struct {
 
 func (x *TreeGroup) Reset() {
 	*x = TreeGroup{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +876,7 @@ func (x *TreeGroup) String() string {
 func (*TreeGroup) ProtoMessage() {}
 
 func (x *TreeGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +889,7 @@ func (x *TreeGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeGroup.ProtoReflect.Descriptor instead.
 func (*TreeGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TreeGroup) GetGroup() string {
@@ -1001,7 +1112,7 @@ type TreeMember struct {
 
 func (x *TreeMember) Reset() {
 	*x = TreeMember{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1124,7 @@ func (x *TreeMember) String() string {
 func (*TreeMember) ProtoMessage() {}
 
 func (x *TreeMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1137,7 @@ func (x *TreeMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeMember.ProtoReflect.Descriptor instead.
 func (*TreeMember) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TreeMember) GetSite() string {
@@ -1254,7 +1365,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1377,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1390,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WhereRequest) GetRef() string {
@@ -1338,7 +1449,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1461,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1474,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WhereResponse) GetRef() string {
@@ -1459,7 +1570,8 @@ type SiteRef struct {
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// state is delivered, delivering, waiting, failed, held, drifted, accepted (the settings allow the
 	// difference) or unsubscribed. It is unknown if the site has not reported, and unpublished at a site of
-	// headquarters whose registry shows a push that is not published yet.
+	// headquarters whose registry shows a push that is not published yet. It is expired if headquarters has
+	// deleted the tag, and the site is not known to have the image.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	// digest that the site shows.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -1491,7 +1603,7 @@ type SiteRef struct {
 
 func (x *SiteRef) Reset() {
 	*x = SiteRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1615,7 @@ func (x *SiteRef) String() string {
 func (*SiteRef) ProtoMessage() {}
 
 func (x *SiteRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1628,7 @@ func (x *SiteRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRef.ProtoReflect.Descriptor instead.
 func (*SiteRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SiteRef) GetSite() string {
@@ -1633,7 +1745,7 @@ type PendingRequest struct {
 
 func (x *PendingRequest) Reset() {
 	*x = PendingRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1645,7 +1757,7 @@ func (x *PendingRequest) String() string {
 func (*PendingRequest) ProtoMessage() {}
 
 func (x *PendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1658,7 +1770,7 @@ func (x *PendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRequest.ProtoReflect.Descriptor instead.
 func (*PendingRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PendingRequest) GetSite() string {
@@ -1701,7 +1813,7 @@ type PendingResponse struct {
 
 func (x *PendingResponse) Reset() {
 	*x = PendingResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1825,7 @@ func (x *PendingResponse) String() string {
 func (*PendingResponse) ProtoMessage() {}
 
 func (x *PendingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1838,7 @@ func (x *PendingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingResponse.ProtoReflect.Descriptor instead.
 func (*PendingResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PendingResponse) GetSite() string {
@@ -1779,7 +1891,7 @@ type PendingAtSite struct {
 
 func (x *PendingAtSite) Reset() {
 	*x = PendingAtSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +1903,7 @@ func (x *PendingAtSite) String() string {
 func (*PendingAtSite) ProtoMessage() {}
 
 func (x *PendingAtSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +1916,7 @@ func (x *PendingAtSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingAtSite.ProtoReflect.Descriptor instead.
 func (*PendingAtSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PendingAtSite) GetRef() string {
@@ -1843,7 +1955,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1967,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1980,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WhyRequest) GetRef() string {
@@ -1927,7 +2039,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2051,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2064,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WhyResponse) GetRef() string {
@@ -2112,7 +2224,7 @@ type WhyHop struct {
 
 func (x *WhyHop) Reset() {
 	*x = WhyHop{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2236,7 @@ func (x *WhyHop) String() string {
 func (*WhyHop) ProtoMessage() {}
 
 func (x *WhyHop) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2249,7 @@ func (x *WhyHop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyHop.ProtoReflect.Descriptor instead.
 func (*WhyHop) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WhyHop) GetGroup() string {
@@ -2345,7 +2457,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2469,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2482,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Receipt) GetAt() *timestamppb.Timestamp {
@@ -2405,7 +2517,7 @@ type TopRequest struct {
 
 func (x *TopRequest) Reset() {
 	*x = TopRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2529,7 @@ func (x *TopRequest) String() string {
 func (*TopRequest) ProtoMessage() {}
 
 func (x *TopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2542,7 @@ func (x *TopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopRequest.ProtoReflect.Descriptor instead.
 func (*TopRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopRequest) GetHere() bool {
@@ -2457,7 +2569,7 @@ type TopResponse struct {
 
 func (x *TopResponse) Reset() {
 	*x = TopResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2581,7 @@ func (x *TopResponse) String() string {
 func (*TopResponse) ProtoMessage() {}
 
 func (x *TopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2594,7 @@ func (x *TopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopResponse.ProtoReflect.Descriptor instead.
 func (*TopResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopResponse) GetAsOf() *timestamppb.Timestamp {
@@ -2550,7 +2662,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2674,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2687,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Transfer) GetGroup() string {
@@ -2692,7 +2804,7 @@ type Absent struct {
 
 func (x *Absent) Reset() {
 	*x = Absent{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2816,7 @@ func (x *Absent) String() string {
 func (*Absent) ProtoMessage() {}
 
 func (x *Absent) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2829,7 @@ func (x *Absent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absent.ProtoReflect.Descriptor instead.
 func (*Absent) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Absent) GetGroup() string {
@@ -2753,7 +2865,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2877,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2890,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -2851,7 +2963,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +2975,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +2988,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DescribeResponse) GetKind() string {
@@ -3076,7 +3188,7 @@ type ImagesRequest struct {
 
 func (x *ImagesRequest) Reset() {
 	*x = ImagesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3200,7 @@ func (x *ImagesRequest) String() string {
 func (*ImagesRequest) ProtoMessage() {}
 
 func (x *ImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3213,7 @@ func (x *ImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImagesRequest.ProtoReflect.Descriptor instead.
 func (*ImagesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ImagesRequest) GetRepository() string {
@@ -3154,14 +3266,16 @@ type ImagesResponse struct {
 	Sites uint32 `protobuf:"varint,12,opt,name=sites,proto3" json:"sites,omitempty"`
 	// held is the digest that waits for a promotion or a wave, if the agent's group has another one or none. Then delivered
 	// counts the sites that have this one.
-	Held          string `protobuf:"bytes,13,opt,name=held,proto3" json:"held,omitempty"`
+	Held string `protobuf:"bytes,13,opt,name=held,proto3" json:"held,omitempty"`
+	// expired means that the registries of headquarters have deleted the tag. Sites that have the image keep it.
+	Expired       bool `protobuf:"varint,20,opt,name=expired,proto3" json:"expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImagesResponse) Reset() {
 	*x = ImagesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3287,7 @@ func (x *ImagesResponse) String() string {
 func (*ImagesResponse) ProtoMessage() {}
 
 func (x *ImagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3300,7 @@ func (x *ImagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImagesResponse.ProtoReflect.Descriptor instead.
 func (*ImagesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ImagesResponse) GetRef() string {
@@ -3280,6 +3394,13 @@ func (x *ImagesResponse) GetHeld() string {
 	return ""
 }
 
+func (x *ImagesResponse) GetExpired() bool {
+	if x != nil {
+		return x.Expired
+	}
+	return false
+}
+
 // EventsRequest selects events.
 type EventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3296,7 +3417,7 @@ type EventsRequest struct {
 
 func (x *EventsRequest) Reset() {
 	*x = EventsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3429,7 @@ func (x *EventsRequest) String() string {
 func (*EventsRequest) ProtoMessage() {}
 
 func (x *EventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3442,7 @@ func (x *EventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsRequest.ProtoReflect.Descriptor instead.
 func (*EventsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EventsRequest) GetFollow() bool {
@@ -3380,7 +3501,7 @@ type EventsResponse struct {
 
 func (x *EventsResponse) Reset() {
 	*x = EventsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3392,7 +3513,7 @@ func (x *EventsResponse) String() string {
 func (*EventsResponse) ProtoMessage() {}
 
 func (x *EventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3405,7 +3526,7 @@ func (x *EventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsResponse.ProtoReflect.Descriptor instead.
 func (*EventsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *EventsResponse) GetTime() *timestamppb.Timestamp {
@@ -3503,7 +3624,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3515,7 +3636,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3528,7 +3649,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MembersRequest) GetGroup() string {
@@ -3554,7 +3675,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3687,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3700,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MembersResponse) GetGroup() string {
@@ -3630,7 +3751,7 @@ type MemberInfo struct {
 
 func (x *MemberInfo) Reset() {
 	*x = MemberInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3763,7 @@ func (x *MemberInfo) String() string {
 func (*MemberInfo) ProtoMessage() {}
 
 func (x *MemberInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3776,7 @@ func (x *MemberInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberInfo.ProtoReflect.Descriptor instead.
 func (*MemberInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MemberInfo) GetSite() string {
@@ -3730,7 +3851,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +3863,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +3876,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 // VersionResponse describes the agent.
@@ -3777,7 +3898,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3910,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3923,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *VersionResponse) GetVersion() string {
@@ -3851,7 +3972,7 @@ type UnpublishRequest struct {
 
 func (x *UnpublishRequest) Reset() {
 	*x = UnpublishRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +3984,7 @@ func (x *UnpublishRequest) String() string {
 func (*UnpublishRequest) ProtoMessage() {}
 
 func (x *UnpublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +3997,7 @@ func (x *UnpublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpublishRequest.ProtoReflect.Descriptor instead.
 func (*UnpublishRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *UnpublishRequest) GetRef() string {
@@ -3909,7 +4030,7 @@ type UnpublishResponse struct {
 
 func (x *UnpublishResponse) Reset() {
 	*x = UnpublishResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4042,7 @@ func (x *UnpublishResponse) String() string {
 func (*UnpublishResponse) ProtoMessage() {}
 
 func (x *UnpublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4055,7 @@ func (x *UnpublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpublishResponse.ProtoReflect.Descriptor instead.
 func (*UnpublishResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UnpublishResponse) GetRef() string {
@@ -3997,7 +4118,7 @@ type UndoRequest struct {
 
 func (x *UndoRequest) Reset() {
 	*x = UndoRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4130,7 @@ func (x *UndoRequest) String() string {
 func (*UndoRequest) ProtoMessage() {}
 
 func (x *UndoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4143,7 @@ func (x *UndoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoRequest.ProtoReflect.Descriptor instead.
 func (*UndoRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UndoRequest) GetRef() string {
@@ -4051,7 +4172,7 @@ type UndoResponse struct {
 
 func (x *UndoResponse) Reset() {
 	*x = UndoResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4184,7 @@ func (x *UndoResponse) String() string {
 func (*UndoResponse) ProtoMessage() {}
 
 func (x *UndoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4197,7 @@ func (x *UndoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoResponse.ProtoReflect.Descriptor instead.
 func (*UndoResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UndoResponse) GetRef() string {
@@ -4123,7 +4244,7 @@ type ConflictsRequest struct {
 
 func (x *ConflictsRequest) Reset() {
 	*x = ConflictsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4135,7 +4256,7 @@ func (x *ConflictsRequest) String() string {
 func (*ConflictsRequest) ProtoMessage() {}
 
 func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4148,7 +4269,7 @@ func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsRequest.ProtoReflect.Descriptor instead.
 func (*ConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 // ConflictsResponse lists unresolved conflicts.
@@ -4162,7 +4283,7 @@ type ConflictsResponse struct {
 
 func (x *ConflictsResponse) Reset() {
 	*x = ConflictsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4174,7 +4295,7 @@ func (x *ConflictsResponse) String() string {
 func (*ConflictsResponse) ProtoMessage() {}
 
 func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4187,7 +4308,7 @@ func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsResponse.ProtoReflect.Descriptor instead.
 func (*ConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ConflictsResponse) GetConflicts() []*ConflictInfo {
@@ -4218,7 +4339,7 @@ type ConflictInfo struct {
 
 func (x *ConflictInfo) Reset() {
 	*x = ConflictInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4351,7 @@ func (x *ConflictInfo) String() string {
 func (*ConflictInfo) ProtoMessage() {}
 
 func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4364,7 @@ func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictInfo.ProtoReflect.Descriptor instead.
 func (*ConflictInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ConflictInfo) GetRef() string {
@@ -4311,7 +4432,7 @@ type ConflictSide struct {
 
 func (x *ConflictSide) Reset() {
 	*x = ConflictSide{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4444,7 @@ func (x *ConflictSide) String() string {
 func (*ConflictSide) ProtoMessage() {}
 
 func (x *ConflictSide) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4457,7 @@ func (x *ConflictSide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictSide.ProtoReflect.Descriptor instead.
 func (*ConflictSide) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConflictSide) GetDigest() string {
@@ -4394,7 +4515,7 @@ type SettleConflictRequest struct {
 
 func (x *SettleConflictRequest) Reset() {
 	*x = SettleConflictRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4527,7 @@ func (x *SettleConflictRequest) String() string {
 func (*SettleConflictRequest) ProtoMessage() {}
 
 func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4540,7 @@ func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictRequest.ProtoReflect.Descriptor instead.
 func (*SettleConflictRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SettleConflictRequest) GetRef() string {
@@ -4455,7 +4576,7 @@ type SettleConflictResponse struct {
 
 func (x *SettleConflictResponse) Reset() {
 	*x = SettleConflictResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4588,7 @@ func (x *SettleConflictResponse) String() string {
 func (*SettleConflictResponse) ProtoMessage() {}
 
 func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4601,7 @@ func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictResponse.ProtoReflect.Descriptor instead.
 func (*SettleConflictResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SettleConflictResponse) GetRef() string {
@@ -4527,7 +4648,7 @@ type DeletionsRequest struct {
 
 func (x *DeletionsRequest) Reset() {
 	*x = DeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4660,7 @@ func (x *DeletionsRequest) String() string {
 func (*DeletionsRequest) ProtoMessage() {}
 
 func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4673,7 @@ func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsRequest.ProtoReflect.Descriptor instead.
 func (*DeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 // DeletionsResponse lists deletions that have not been applied to other sites.
@@ -4566,7 +4687,7 @@ type DeletionsResponse struct {
 
 func (x *DeletionsResponse) Reset() {
 	*x = DeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4699,7 @@ func (x *DeletionsResponse) String() string {
 func (*DeletionsResponse) ProtoMessage() {}
 
 func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4712,7 @@ func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsResponse.ProtoReflect.Descriptor instead.
 func (*DeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeletionsResponse) GetDeletions() []*DeletionInfo {
@@ -4612,8 +4733,8 @@ type DeletionInfo struct {
 	Site string `protobuf:"bytes,3,opt,name=site,proto3" json:"site,omitempty"`
 	// noted_at is when the deletion was listed.
 	NotedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=noted_at,json=notedAt,proto3" json:"noted_at,omitempty"`
-	// state is held (it waits for an operator's approval), noted (it is about to be applied everywhere) or
-	// restoring (the tag is being restored).
+	// state is held (it waits for an operator's approval), noted (it is about to be applied everywhere),
+	// restoring (the tag is being restored) or expiring (it is not propagated, and the record has not expired yet).
 	State         string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4621,7 +4742,7 @@ type DeletionInfo struct {
 
 func (x *DeletionInfo) Reset() {
 	*x = DeletionInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4633,7 +4754,7 @@ func (x *DeletionInfo) String() string {
 func (*DeletionInfo) ProtoMessage() {}
 
 func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4646,7 +4767,7 @@ func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionInfo.ProtoReflect.Descriptor instead.
 func (*DeletionInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeletionInfo) GetRef() string {
@@ -4697,7 +4818,7 @@ type AllowDeletionsRequest struct {
 
 func (x *AllowDeletionsRequest) Reset() {
 	*x = AllowDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4830,7 @@ func (x *AllowDeletionsRequest) String() string {
 func (*AllowDeletionsRequest) ProtoMessage() {}
 
 func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4843,7 @@ func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AllowDeletionsRequest) GetRefs() []string {
@@ -4753,7 +4874,7 @@ type AllowDeletionsResponse struct {
 
 func (x *AllowDeletionsResponse) Reset() {
 	*x = AllowDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4765,7 +4886,7 @@ func (x *AllowDeletionsResponse) String() string {
 func (*AllowDeletionsResponse) ProtoMessage() {}
 
 func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4778,7 +4899,7 @@ func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AllowDeletionsResponse) GetSettled() uint32 {
@@ -4808,7 +4929,7 @@ type RestoreDeletionsRequest struct {
 
 func (x *RestoreDeletionsRequest) Reset() {
 	*x = RestoreDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4941,7 @@ func (x *RestoreDeletionsRequest) String() string {
 func (*RestoreDeletionsRequest) ProtoMessage() {}
 
 func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4954,7 @@ func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestoreDeletionsRequest) GetRefs() []string {
@@ -4861,7 +4982,7 @@ type RestoreDeletionsResponse struct {
 
 func (x *RestoreDeletionsResponse) Reset() {
 	*x = RestoreDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +4994,7 @@ func (x *RestoreDeletionsResponse) String() string {
 func (*RestoreDeletionsResponse) ProtoMessage() {}
 
 func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +5007,7 @@ func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RestoreDeletionsResponse) GetSettled() uint32 {
@@ -4914,7 +5035,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5047,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5060,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AddMemberRequest) GetSite() string {
@@ -4985,7 +5106,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4997,7 +5118,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5010,7 +5131,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AddMemberResponse) GetMember() *MemberInfo {
@@ -5045,7 +5166,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5178,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5191,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RemoveMemberRequest) GetSite() string {
@@ -5089,7 +5210,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5101,7 +5222,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5114,7 +5235,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 // ForgetGroupRequest names the group to forget.
@@ -5130,7 +5251,7 @@ type ForgetGroupRequest struct {
 
 func (x *ForgetGroupRequest) Reset() {
 	*x = ForgetGroupRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5142,7 +5263,7 @@ func (x *ForgetGroupRequest) String() string {
 func (*ForgetGroupRequest) ProtoMessage() {}
 
 func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5155,7 +5276,7 @@ func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ForgetGroupRequest) GetGroup() string {
@@ -5187,7 +5308,7 @@ type ForgetGroupResponse struct {
 
 func (x *ForgetGroupResponse) Reset() {
 	*x = ForgetGroupResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5320,7 @@ func (x *ForgetGroupResponse) String() string {
 func (*ForgetGroupResponse) ProtoMessage() {}
 
 func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5333,7 @@ func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupResponse.ProtoReflect.Descriptor instead.
 func (*ForgetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ForgetGroupResponse) GetGroups() []string {
@@ -5247,7 +5368,7 @@ type LeadRequest struct {
 
 func (x *LeadRequest) Reset() {
 	*x = LeadRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5380,7 @@ func (x *LeadRequest) String() string {
 func (*LeadRequest) ProtoMessage() {}
 
 func (x *LeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5393,7 @@ func (x *LeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadRequest.ProtoReflect.Descriptor instead.
 func (*LeadRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LeadRequest) GetSite() string {
@@ -5293,7 +5414,7 @@ type LeadResponse struct {
 
 func (x *LeadResponse) Reset() {
 	*x = LeadResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5305,7 +5426,7 @@ func (x *LeadResponse) String() string {
 func (*LeadResponse) ProtoMessage() {}
 
 func (x *LeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5318,7 +5439,7 @@ func (x *LeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadResponse.ProtoReflect.Descriptor instead.
 func (*LeadResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LeadResponse) GetSite() string {
@@ -5337,7 +5458,7 @@ type SaveCatalogRequest struct {
 
 func (x *SaveCatalogRequest) Reset() {
 	*x = SaveCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5470,7 @@ func (x *SaveCatalogRequest) String() string {
 func (*SaveCatalogRequest) ProtoMessage() {}
 
 func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5483,7 @@ func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogRequest.ProtoReflect.Descriptor instead.
 func (*SaveCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 // SaveCatalogResponse is one part of the snapshot.
@@ -5376,7 +5497,7 @@ type SaveCatalogResponse struct {
 
 func (x *SaveCatalogResponse) Reset() {
 	*x = SaveCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5388,7 +5509,7 @@ func (x *SaveCatalogResponse) String() string {
 func (*SaveCatalogResponse) ProtoMessage() {}
 
 func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5401,7 +5522,7 @@ func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogResponse.ProtoReflect.Descriptor instead.
 func (*SaveCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SaveCatalogResponse) GetData() []byte {
@@ -5422,7 +5543,7 @@ type RestoreCatalogRequest struct {
 
 func (x *RestoreCatalogRequest) Reset() {
 	*x = RestoreCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5434,7 +5555,7 @@ func (x *RestoreCatalogRequest) String() string {
 func (*RestoreCatalogRequest) ProtoMessage() {}
 
 func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5447,7 +5568,7 @@ func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogRequest.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RestoreCatalogRequest) GetData() []byte {
@@ -5474,7 +5595,7 @@ type RestoreCatalogResponse struct {
 
 func (x *RestoreCatalogResponse) Reset() {
 	*x = RestoreCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +5607,7 @@ func (x *RestoreCatalogResponse) String() string {
 func (*RestoreCatalogResponse) ProtoMessage() {}
 
 func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +5620,7 @@ func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogResponse.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RestoreCatalogResponse) GetEpoch() string {
@@ -5541,7 +5662,7 @@ type AcceptEpochRequest struct {
 
 func (x *AcceptEpochRequest) Reset() {
 	*x = AcceptEpochRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5674,7 @@ func (x *AcceptEpochRequest) String() string {
 func (*AcceptEpochRequest) ProtoMessage() {}
 
 func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5687,7 @@ func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochRequest.ProtoReflect.Descriptor instead.
 func (*AcceptEpochRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AcceptEpochRequest) GetEpoch() string {
@@ -5591,7 +5712,7 @@ type AcceptEpochResponse struct {
 
 func (x *AcceptEpochResponse) Reset() {
 	*x = AcceptEpochResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5724,7 @@ func (x *AcceptEpochResponse) String() string {
 func (*AcceptEpochResponse) ProtoMessage() {}
 
 func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5737,7 @@ func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochResponse.ProtoReflect.Descriptor instead.
 func (*AcceptEpochResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AcceptEpochResponse) GetEpoch() string {
@@ -5653,7 +5774,7 @@ type ViewRequest struct {
 
 func (x *ViewRequest) Reset() {
 	*x = ViewRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5665,7 +5786,7 @@ func (x *ViewRequest) String() string {
 func (*ViewRequest) ProtoMessage() {}
 
 func (x *ViewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5678,7 +5799,7 @@ func (x *ViewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
 func (*ViewRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ViewRequest) GetSite() string {
@@ -5716,7 +5837,7 @@ type ViewResponse struct {
 
 func (x *ViewResponse) Reset() {
 	*x = ViewResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5849,7 @@ func (x *ViewResponse) String() string {
 func (*ViewResponse) ProtoMessage() {}
 
 func (x *ViewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5862,7 @@ func (x *ViewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewResponse.ProtoReflect.Descriptor instead.
 func (*ViewResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ViewResponse) GetSite() string {
@@ -5807,7 +5928,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5819,7 +5940,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5832,7 +5953,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *VerifyRequest) GetSite() string {
@@ -5899,7 +6020,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6032,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6045,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *VerifyResponse) GetSite() string {
@@ -6033,7 +6154,7 @@ type VerifyProgress struct {
 
 func (x *VerifyProgress) Reset() {
 	*x = VerifyProgress{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +6166,7 @@ func (x *VerifyProgress) String() string {
 func (*VerifyProgress) ProtoMessage() {}
 
 func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +6179,7 @@ func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyProgress.ProtoReflect.Descriptor instead.
 func (*VerifyProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *VerifyProgress) GetRefs() uint64 {
@@ -6108,7 +6229,7 @@ type VerifiedRef struct {
 
 func (x *VerifiedRef) Reset() {
 	*x = VerifiedRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6120,7 +6241,7 @@ func (x *VerifiedRef) String() string {
 func (*VerifiedRef) ProtoMessage() {}
 
 func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6133,7 +6254,7 @@ func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifiedRef.ProtoReflect.Descriptor instead.
 func (*VerifiedRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *VerifiedRef) GetRef() string {
@@ -6195,7 +6316,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6328,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6341,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Difference) GetRef() string {
@@ -6311,7 +6432,7 @@ type VerifyDone struct {
 
 func (x *VerifyDone) Reset() {
 	*x = VerifyDone{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6323,7 +6444,7 @@ func (x *VerifyDone) String() string {
 func (*VerifyDone) ProtoMessage() {}
 
 func (x *VerifyDone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6336,7 +6457,7 @@ func (x *VerifyDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyDone.ProtoReflect.Descriptor instead.
 func (*VerifyDone) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *VerifyDone) GetState() string {
@@ -6434,7 +6555,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6446,7 +6567,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6459,7 +6580,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DoctorRequest) GetHere() bool {
@@ -6487,7 +6608,7 @@ type DoctorResponse struct {
 
 func (x *DoctorResponse) Reset() {
 	*x = DoctorResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6499,7 +6620,7 @@ func (x *DoctorResponse) String() string {
 func (*DoctorResponse) ProtoMessage() {}
 
 func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6512,7 +6633,7 @@ func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorResponse.ProtoReflect.Descriptor instead.
 func (*DoctorResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DoctorResponse) GetSite() string {
@@ -6562,7 +6683,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6574,7 +6695,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6587,7 +6708,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Check) GetName() string {
@@ -6664,7 +6785,7 @@ type StartRolloutRequest struct {
 
 func (x *StartRolloutRequest) Reset() {
 	*x = StartRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6676,7 +6797,7 @@ func (x *StartRolloutRequest) String() string {
 func (*StartRolloutRequest) ProtoMessage() {}
 
 func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6689,7 +6810,7 @@ func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutRequest.ProtoReflect.Descriptor instead.
 func (*StartRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StartRolloutRequest) GetRefs() []string {
@@ -6800,7 +6921,7 @@ type StartRolloutResponse struct {
 
 func (x *StartRolloutResponse) Reset() {
 	*x = StartRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +6933,7 @@ func (x *StartRolloutResponse) String() string {
 func (*StartRolloutResponse) ProtoMessage() {}
 
 func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +6946,7 @@ func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutResponse.ProtoReflect.Descriptor instead.
 func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StartRolloutResponse) GetRollout() *v1.Rollout {
@@ -6896,7 +7017,7 @@ type SupersededRollout struct {
 
 func (x *SupersededRollout) Reset() {
 	*x = SupersededRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6908,7 +7029,7 @@ func (x *SupersededRollout) String() string {
 func (*SupersededRollout) ProtoMessage() {}
 
 func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6921,7 +7042,7 @@ func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SupersededRollout.ProtoReflect.Descriptor instead.
 func (*SupersededRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SupersededRollout) GetId() string {
@@ -6977,7 +7098,7 @@ type ImageVersion struct {
 
 func (x *ImageVersion) Reset() {
 	*x = ImageVersion{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6989,7 +7110,7 @@ func (x *ImageVersion) String() string {
 func (*ImageVersion) ProtoMessage() {}
 
 func (x *ImageVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7002,7 +7123,7 @@ func (x *ImageVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageVersion.ProtoReflect.Descriptor instead.
 func (*ImageVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ImageVersion) GetDigest() string {
@@ -7048,7 +7169,7 @@ type VersionChange struct {
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7181,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7194,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -7120,7 +7241,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7132,7 +7253,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7145,7 +7266,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -7229,7 +7350,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7241,7 +7362,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7254,7 +7375,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -7340,7 +7461,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7352,7 +7473,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7365,7 +7486,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -7400,7 +7521,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7412,7 +7533,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7425,7 +7546,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Need) GetRepository() string {
@@ -7477,7 +7598,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7489,7 +7610,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7502,7 +7623,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -7558,7 +7679,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7570,7 +7691,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7583,7 +7704,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -7638,7 +7759,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7650,7 +7771,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7663,7 +7784,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v1.Rollout {
@@ -7723,7 +7844,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7735,7 +7856,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7748,7 +7869,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -7792,7 +7913,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7804,7 +7925,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7817,7 +7938,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -7868,7 +7989,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7880,7 +8001,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7893,7 +8014,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v1.Rollout {
@@ -7919,7 +8040,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7931,7 +8052,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7944,7 +8065,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -7958,7 +8079,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7970,7 +8091,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7983,7 +8104,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v1.Policy {
@@ -8010,7 +8131,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8022,7 +8143,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8035,7 +8156,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v1.Policy {
@@ -8070,7 +8191,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8082,7 +8203,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8095,7 +8216,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v1.Policy {
@@ -8114,7 +8235,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8126,7 +8247,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8139,7 +8260,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -8153,7 +8274,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8165,7 +8286,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8178,7 +8299,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PlansResponse) GetPlans() []*v1.StoredPlan {
@@ -8203,7 +8324,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8215,7 +8336,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8228,7 +8349,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -8267,7 +8388,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8279,7 +8400,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8292,7 +8413,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v1.StoredPlan {
@@ -8325,7 +8446,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8337,7 +8458,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8350,7 +8471,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 // AccessResponse describes who may do what.
@@ -8366,7 +8487,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8378,7 +8499,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8391,7 +8512,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AccessResponse) GetAccess() *v1.Access {
@@ -8421,7 +8542,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8433,7 +8554,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8446,7 +8567,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -8477,7 +8598,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8489,7 +8610,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8502,7 +8623,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SetAccessRequest) GetAccess() *v1.Access {
@@ -8530,7 +8651,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8542,7 +8663,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8555,7 +8676,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SetAccessResponse) GetAccess() *v1.Access {
@@ -8582,7 +8703,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8594,7 +8715,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8607,7 +8728,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -8668,7 +8789,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8680,7 +8801,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8693,7 +8814,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -8785,7 +8906,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8797,7 +8918,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8810,7 +8931,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -8863,7 +8984,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8875,7 +8996,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8888,7 +9009,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v1.Freeze {
@@ -8929,7 +9050,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8941,7 +9062,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8954,7 +9075,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -8996,7 +9117,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9008,7 +9129,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9021,7 +9142,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -9048,7 +9169,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9060,7 +9181,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9073,7 +9194,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -9113,7 +9234,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9125,7 +9246,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9138,7 +9259,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -9158,7 +9279,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9170,7 +9291,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9183,7 +9304,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -9229,7 +9350,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9241,7 +9362,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9254,7 +9375,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CreateTokenResponse) GetToken() *v1.JoinToken {
@@ -9287,7 +9408,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9299,7 +9420,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9312,7 +9433,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 // TokensResponse lists tokens.
@@ -9326,7 +9447,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9338,7 +9459,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9351,7 +9472,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TokensResponse) GetTokens() []*v1.JoinToken {
@@ -9374,7 +9495,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9386,7 +9507,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9399,7 +9520,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -9425,7 +9546,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9437,7 +9558,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9450,7 +9571,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 // Now describes what some waves show now.
@@ -9472,7 +9593,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9484,7 +9605,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9497,7 +9618,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -9550,7 +9671,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9562,7 +9683,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9575,7 +9696,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -9603,7 +9724,13 @@ var File_fanout_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"O\n" +
+	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"M\n" +
+	"\rUnusedRequest\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
+	"\x04runs\x18\x02 \x03(\x04R\x04runs\x12\x12\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"$\n" +
+	"\x0eUnusedResponse\x12\x12\n" +
+	"\x04runs\x18\x01 \x03(\x04R\x04runs\"O\n" +
 	"\x0fReceiptsRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
 	"\x04refs\x18\x02 \x03(\tR\x04refs\x12\x14\n" +
@@ -9892,7 +10019,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
-	"\x05local\x18\x03 \x01(\bR\x05local\"\x83\x03\n" +
+	"\x05local\x18\x03 \x01(\bR\x05local\"\x9d\x03\n" +
 	"\x0eImagesResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1d\n" +
@@ -9908,7 +10035,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	" \x01(\bR\adeleted\x12\x1c\n" +
 	"\tdelivered\x18\v \x01(\rR\tdelivered\x12\x14\n" +
 	"\x05sites\x18\f \x01(\rR\x05sites\x12\x12\n" +
-	"\x04held\x18\r \x01(\tR\x04held\"K\n" +
+	"\x04held\x18\r \x01(\tR\x04held\x12\x18\n" +
+	"\aexpired\x18\x14 \x01(\bR\aexpired\"K\n" +
 	"\rEventsRequest\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\bR\x06follow\x12\x0e\n" +
 	"\x02of\x18\x02 \x01(\tR\x02of\x12\x12\n" +
@@ -10347,7 +10475,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x12DeleteTokenRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\"\x15\n" +
-	"\x13DeleteTokenResponse2\xc3\x1d\n" +
+	"\x13DeleteTokenResponse2\x8e\x1e\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -10394,7 +10522,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06Verify\x12\x1e.fanout.admin.v1.VerifyRequest\x1a\x1f.fanout.admin.v1.VerifyResponse0\x01\x12K\n" +
 	"\x06Doctor\x12\x1e.fanout.admin.v1.DoctorRequest\x1a\x1f.fanout.admin.v1.DoctorResponse0\x01\x12F\n" +
 	"\x05Ready\x12\x1d.fanout.admin.v1.ReadyRequest\x1a\x1e.fanout.admin.v1.ReadyResponse\x12O\n" +
-	"\bReceipts\x12 .fanout.admin.v1.ReceiptsRequest\x1a!.fanout.admin.v1.ReceiptsResponseB;Z9github.com/fanout-io/fanout/proto/fanout/admin/v1;adminv1b\x06proto3"
+	"\bReceipts\x12 .fanout.admin.v1.ReceiptsRequest\x1a!.fanout.admin.v1.ReceiptsResponse\x12I\n" +
+	"\x06Unused\x12\x1e.fanout.admin.v1.UnusedRequest\x1a\x1f.fanout.admin.v1.UnusedResponseB;Z9github.com/fanout-io/fanout/proto/fanout/admin/v1;adminv1b\x06proto3"
 
 var (
 	file_fanout_admin_v1_admin_proto_rawDescOnce sync.Once
@@ -10408,384 +10537,388 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 125)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
-	(*ReceiptsRequest)(nil),           // 0: fanout.admin.v1.ReceiptsRequest
-	(*ReceiptsResponse)(nil),          // 1: fanout.admin.v1.ReceiptsResponse
-	(*DeliveryReceipt)(nil),           // 2: fanout.admin.v1.DeliveryReceipt
-	(*PublishRequest)(nil),            // 3: fanout.admin.v1.PublishRequest
-	(*PublishResponse)(nil),           // 4: fanout.admin.v1.PublishResponse
-	(*TreeRequest)(nil),               // 5: fanout.admin.v1.TreeRequest
-	(*TreeResponse)(nil),              // 6: fanout.admin.v1.TreeResponse
-	(*TreeGroup)(nil),                 // 7: fanout.admin.v1.TreeGroup
-	(*TreeMember)(nil),                // 8: fanout.admin.v1.TreeMember
-	(*WhereRequest)(nil),              // 9: fanout.admin.v1.WhereRequest
-	(*WhereResponse)(nil),             // 10: fanout.admin.v1.WhereResponse
-	(*SiteRef)(nil),                   // 11: fanout.admin.v1.SiteRef
-	(*PendingRequest)(nil),            // 12: fanout.admin.v1.PendingRequest
-	(*PendingResponse)(nil),           // 13: fanout.admin.v1.PendingResponse
-	(*PendingAtSite)(nil),             // 14: fanout.admin.v1.PendingAtSite
-	(*WhyRequest)(nil),                // 15: fanout.admin.v1.WhyRequest
-	(*WhyResponse)(nil),               // 16: fanout.admin.v1.WhyResponse
-	(*WhyHop)(nil),                    // 17: fanout.admin.v1.WhyHop
-	(*Receipt)(nil),                   // 18: fanout.admin.v1.Receipt
-	(*TopRequest)(nil),                // 19: fanout.admin.v1.TopRequest
-	(*TopResponse)(nil),               // 20: fanout.admin.v1.TopResponse
-	(*Transfer)(nil),                  // 21: fanout.admin.v1.Transfer
-	(*Absent)(nil),                    // 22: fanout.admin.v1.Absent
-	(*DescribeRequest)(nil),           // 23: fanout.admin.v1.DescribeRequest
-	(*DescribeResponse)(nil),          // 24: fanout.admin.v1.DescribeResponse
-	(*ImagesRequest)(nil),             // 25: fanout.admin.v1.ImagesRequest
-	(*ImagesResponse)(nil),            // 26: fanout.admin.v1.ImagesResponse
-	(*EventsRequest)(nil),             // 27: fanout.admin.v1.EventsRequest
-	(*EventsResponse)(nil),            // 28: fanout.admin.v1.EventsResponse
-	(*MembersRequest)(nil),            // 29: fanout.admin.v1.MembersRequest
-	(*MembersResponse)(nil),           // 30: fanout.admin.v1.MembersResponse
-	(*MemberInfo)(nil),                // 31: fanout.admin.v1.MemberInfo
-	(*VersionRequest)(nil),            // 32: fanout.admin.v1.VersionRequest
-	(*VersionResponse)(nil),           // 33: fanout.admin.v1.VersionResponse
-	(*UnpublishRequest)(nil),          // 34: fanout.admin.v1.UnpublishRequest
-	(*UnpublishResponse)(nil),         // 35: fanout.admin.v1.UnpublishResponse
-	(*UndoRequest)(nil),               // 36: fanout.admin.v1.UndoRequest
-	(*UndoResponse)(nil),              // 37: fanout.admin.v1.UndoResponse
-	(*ConflictsRequest)(nil),          // 38: fanout.admin.v1.ConflictsRequest
-	(*ConflictsResponse)(nil),         // 39: fanout.admin.v1.ConflictsResponse
-	(*ConflictInfo)(nil),              // 40: fanout.admin.v1.ConflictInfo
-	(*ConflictSide)(nil),              // 41: fanout.admin.v1.ConflictSide
-	(*SettleConflictRequest)(nil),     // 42: fanout.admin.v1.SettleConflictRequest
-	(*SettleConflictResponse)(nil),    // 43: fanout.admin.v1.SettleConflictResponse
-	(*DeletionsRequest)(nil),          // 44: fanout.admin.v1.DeletionsRequest
-	(*DeletionsResponse)(nil),         // 45: fanout.admin.v1.DeletionsResponse
-	(*DeletionInfo)(nil),              // 46: fanout.admin.v1.DeletionInfo
-	(*AllowDeletionsRequest)(nil),     // 47: fanout.admin.v1.AllowDeletionsRequest
-	(*AllowDeletionsResponse)(nil),    // 48: fanout.admin.v1.AllowDeletionsResponse
-	(*RestoreDeletionsRequest)(nil),   // 49: fanout.admin.v1.RestoreDeletionsRequest
-	(*RestoreDeletionsResponse)(nil),  // 50: fanout.admin.v1.RestoreDeletionsResponse
-	(*AddMemberRequest)(nil),          // 51: fanout.admin.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),         // 52: fanout.admin.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),       // 53: fanout.admin.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),      // 54: fanout.admin.v1.RemoveMemberResponse
-	(*ForgetGroupRequest)(nil),        // 55: fanout.admin.v1.ForgetGroupRequest
-	(*ForgetGroupResponse)(nil),       // 56: fanout.admin.v1.ForgetGroupResponse
-	(*LeadRequest)(nil),               // 57: fanout.admin.v1.LeadRequest
-	(*LeadResponse)(nil),              // 58: fanout.admin.v1.LeadResponse
-	(*SaveCatalogRequest)(nil),        // 59: fanout.admin.v1.SaveCatalogRequest
-	(*SaveCatalogResponse)(nil),       // 60: fanout.admin.v1.SaveCatalogResponse
-	(*RestoreCatalogRequest)(nil),     // 61: fanout.admin.v1.RestoreCatalogRequest
-	(*RestoreCatalogResponse)(nil),    // 62: fanout.admin.v1.RestoreCatalogResponse
-	(*AcceptEpochRequest)(nil),        // 63: fanout.admin.v1.AcceptEpochRequest
-	(*AcceptEpochResponse)(nil),       // 64: fanout.admin.v1.AcceptEpochResponse
-	(*ViewRequest)(nil),               // 65: fanout.admin.v1.ViewRequest
-	(*ViewResponse)(nil),              // 66: fanout.admin.v1.ViewResponse
-	(*VerifyRequest)(nil),             // 67: fanout.admin.v1.VerifyRequest
-	(*VerifyResponse)(nil),            // 68: fanout.admin.v1.VerifyResponse
-	(*VerifyProgress)(nil),            // 69: fanout.admin.v1.VerifyProgress
-	(*VerifiedRef)(nil),               // 70: fanout.admin.v1.VerifiedRef
-	(*Difference)(nil),                // 71: fanout.admin.v1.Difference
-	(*VerifyDone)(nil),                // 72: fanout.admin.v1.VerifyDone
-	(*DoctorRequest)(nil),             // 73: fanout.admin.v1.DoctorRequest
-	(*DoctorResponse)(nil),            // 74: fanout.admin.v1.DoctorResponse
-	(*Check)(nil),                     // 75: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),       // 76: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),      // 77: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),         // 78: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),              // 79: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),             // 80: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                // 81: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),             // 82: fanout.admin.v1.PreflightSite
-	(*ReadyRequest)(nil),              // 83: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                      // 84: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),             // 85: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),           // 86: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),          // 87: fanout.admin.v1.RolloutsResponse
-	(*RolloutSite)(nil),               // 88: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 89: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 90: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 91: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 92: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 93: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 94: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 95: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 96: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 97: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 98: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 99: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 100: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 101: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 102: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 103: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 104: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 105: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 106: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 107: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 108: fanout.admin.v1.RevokeRequest
-	(*RevokeResponse)(nil),            // 109: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 110: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 111: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 112: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 113: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 114: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 115: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 116: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 117: fanout.admin.v1.DeleteTokenResponse
-	nil,                               // 118: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 119: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 120: fanout.admin.v1.VersionChange.Now
-	nil,                               // 121: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 122: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Descriptor)(nil),             // 123: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 124: google.protobuf.Timestamp
-	(*v11.CutOff)(nil),                // 125: fanout.tree.v1.CutOff
-	(*v11.PendingRef)(nil),            // 126: fanout.tree.v1.PendingRef
-	(*v11.UnreadRegistry)(nil),        // 127: fanout.tree.v1.UnreadRegistry
-	(*v1.Freeze)(nil),                 // 128: fanout.catalog.v1.Freeze
-	(*v11.Disk)(nil),                  // 129: fanout.tree.v1.Disk
-	(*v11.Trouble)(nil),               // 130: fanout.tree.v1.Trouble
-	(*v11.Shadow)(nil),                // 131: fanout.tree.v1.Shadow
-	(*v11.RegistryName)(nil),          // 132: fanout.tree.v1.RegistryName
-	(*v11.BlobProgress)(nil),          // 133: fanout.tree.v1.BlobProgress
-	(*v1.Scope)(nil),                  // 134: fanout.catalog.v1.Scope
-	(*v1.Record)(nil),                 // 135: fanout.catalog.v1.Record
-	(*v1.Rollout)(nil),                // 136: fanout.catalog.v1.Rollout
-	(*v1.Policy)(nil),                 // 137: fanout.catalog.v1.Policy
-	(*v1.GroupSettings)(nil),          // 138: fanout.catalog.v1.GroupSettings
-	(*v1.KeepRule)(nil),               // 139: fanout.catalog.v1.KeepRule
-	(*v1.ReleaseFile)(nil),            // 140: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 141: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 142: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 143: fanout.catalog.v1.FreezeException
-	(*durationpb.Duration)(nil),       // 144: google.protobuf.Duration
-	(*v1.JoinToken)(nil),              // 145: fanout.catalog.v1.JoinToken
+	(*UnusedRequest)(nil),             // 0: fanout.admin.v1.UnusedRequest
+	(*UnusedResponse)(nil),            // 1: fanout.admin.v1.UnusedResponse
+	(*ReceiptsRequest)(nil),           // 2: fanout.admin.v1.ReceiptsRequest
+	(*ReceiptsResponse)(nil),          // 3: fanout.admin.v1.ReceiptsResponse
+	(*DeliveryReceipt)(nil),           // 4: fanout.admin.v1.DeliveryReceipt
+	(*PublishRequest)(nil),            // 5: fanout.admin.v1.PublishRequest
+	(*PublishResponse)(nil),           // 6: fanout.admin.v1.PublishResponse
+	(*TreeRequest)(nil),               // 7: fanout.admin.v1.TreeRequest
+	(*TreeResponse)(nil),              // 8: fanout.admin.v1.TreeResponse
+	(*TreeGroup)(nil),                 // 9: fanout.admin.v1.TreeGroup
+	(*TreeMember)(nil),                // 10: fanout.admin.v1.TreeMember
+	(*WhereRequest)(nil),              // 11: fanout.admin.v1.WhereRequest
+	(*WhereResponse)(nil),             // 12: fanout.admin.v1.WhereResponse
+	(*SiteRef)(nil),                   // 13: fanout.admin.v1.SiteRef
+	(*PendingRequest)(nil),            // 14: fanout.admin.v1.PendingRequest
+	(*PendingResponse)(nil),           // 15: fanout.admin.v1.PendingResponse
+	(*PendingAtSite)(nil),             // 16: fanout.admin.v1.PendingAtSite
+	(*WhyRequest)(nil),                // 17: fanout.admin.v1.WhyRequest
+	(*WhyResponse)(nil),               // 18: fanout.admin.v1.WhyResponse
+	(*WhyHop)(nil),                    // 19: fanout.admin.v1.WhyHop
+	(*Receipt)(nil),                   // 20: fanout.admin.v1.Receipt
+	(*TopRequest)(nil),                // 21: fanout.admin.v1.TopRequest
+	(*TopResponse)(nil),               // 22: fanout.admin.v1.TopResponse
+	(*Transfer)(nil),                  // 23: fanout.admin.v1.Transfer
+	(*Absent)(nil),                    // 24: fanout.admin.v1.Absent
+	(*DescribeRequest)(nil),           // 25: fanout.admin.v1.DescribeRequest
+	(*DescribeResponse)(nil),          // 26: fanout.admin.v1.DescribeResponse
+	(*ImagesRequest)(nil),             // 27: fanout.admin.v1.ImagesRequest
+	(*ImagesResponse)(nil),            // 28: fanout.admin.v1.ImagesResponse
+	(*EventsRequest)(nil),             // 29: fanout.admin.v1.EventsRequest
+	(*EventsResponse)(nil),            // 30: fanout.admin.v1.EventsResponse
+	(*MembersRequest)(nil),            // 31: fanout.admin.v1.MembersRequest
+	(*MembersResponse)(nil),           // 32: fanout.admin.v1.MembersResponse
+	(*MemberInfo)(nil),                // 33: fanout.admin.v1.MemberInfo
+	(*VersionRequest)(nil),            // 34: fanout.admin.v1.VersionRequest
+	(*VersionResponse)(nil),           // 35: fanout.admin.v1.VersionResponse
+	(*UnpublishRequest)(nil),          // 36: fanout.admin.v1.UnpublishRequest
+	(*UnpublishResponse)(nil),         // 37: fanout.admin.v1.UnpublishResponse
+	(*UndoRequest)(nil),               // 38: fanout.admin.v1.UndoRequest
+	(*UndoResponse)(nil),              // 39: fanout.admin.v1.UndoResponse
+	(*ConflictsRequest)(nil),          // 40: fanout.admin.v1.ConflictsRequest
+	(*ConflictsResponse)(nil),         // 41: fanout.admin.v1.ConflictsResponse
+	(*ConflictInfo)(nil),              // 42: fanout.admin.v1.ConflictInfo
+	(*ConflictSide)(nil),              // 43: fanout.admin.v1.ConflictSide
+	(*SettleConflictRequest)(nil),     // 44: fanout.admin.v1.SettleConflictRequest
+	(*SettleConflictResponse)(nil),    // 45: fanout.admin.v1.SettleConflictResponse
+	(*DeletionsRequest)(nil),          // 46: fanout.admin.v1.DeletionsRequest
+	(*DeletionsResponse)(nil),         // 47: fanout.admin.v1.DeletionsResponse
+	(*DeletionInfo)(nil),              // 48: fanout.admin.v1.DeletionInfo
+	(*AllowDeletionsRequest)(nil),     // 49: fanout.admin.v1.AllowDeletionsRequest
+	(*AllowDeletionsResponse)(nil),    // 50: fanout.admin.v1.AllowDeletionsResponse
+	(*RestoreDeletionsRequest)(nil),   // 51: fanout.admin.v1.RestoreDeletionsRequest
+	(*RestoreDeletionsResponse)(nil),  // 52: fanout.admin.v1.RestoreDeletionsResponse
+	(*AddMemberRequest)(nil),          // 53: fanout.admin.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),         // 54: fanout.admin.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),       // 55: fanout.admin.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),      // 56: fanout.admin.v1.RemoveMemberResponse
+	(*ForgetGroupRequest)(nil),        // 57: fanout.admin.v1.ForgetGroupRequest
+	(*ForgetGroupResponse)(nil),       // 58: fanout.admin.v1.ForgetGroupResponse
+	(*LeadRequest)(nil),               // 59: fanout.admin.v1.LeadRequest
+	(*LeadResponse)(nil),              // 60: fanout.admin.v1.LeadResponse
+	(*SaveCatalogRequest)(nil),        // 61: fanout.admin.v1.SaveCatalogRequest
+	(*SaveCatalogResponse)(nil),       // 62: fanout.admin.v1.SaveCatalogResponse
+	(*RestoreCatalogRequest)(nil),     // 63: fanout.admin.v1.RestoreCatalogRequest
+	(*RestoreCatalogResponse)(nil),    // 64: fanout.admin.v1.RestoreCatalogResponse
+	(*AcceptEpochRequest)(nil),        // 65: fanout.admin.v1.AcceptEpochRequest
+	(*AcceptEpochResponse)(nil),       // 66: fanout.admin.v1.AcceptEpochResponse
+	(*ViewRequest)(nil),               // 67: fanout.admin.v1.ViewRequest
+	(*ViewResponse)(nil),              // 68: fanout.admin.v1.ViewResponse
+	(*VerifyRequest)(nil),             // 69: fanout.admin.v1.VerifyRequest
+	(*VerifyResponse)(nil),            // 70: fanout.admin.v1.VerifyResponse
+	(*VerifyProgress)(nil),            // 71: fanout.admin.v1.VerifyProgress
+	(*VerifiedRef)(nil),               // 72: fanout.admin.v1.VerifiedRef
+	(*Difference)(nil),                // 73: fanout.admin.v1.Difference
+	(*VerifyDone)(nil),                // 74: fanout.admin.v1.VerifyDone
+	(*DoctorRequest)(nil),             // 75: fanout.admin.v1.DoctorRequest
+	(*DoctorResponse)(nil),            // 76: fanout.admin.v1.DoctorResponse
+	(*Check)(nil),                     // 77: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),       // 78: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),      // 79: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),         // 80: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),              // 81: fanout.admin.v1.ImageVersion
+	(*VersionChange)(nil),             // 82: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                // 83: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),             // 84: fanout.admin.v1.PreflightSite
+	(*ReadyRequest)(nil),              // 85: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                      // 86: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),             // 87: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),           // 88: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),          // 89: fanout.admin.v1.RolloutsResponse
+	(*RolloutSite)(nil),               // 90: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),       // 91: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),      // 92: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),           // 93: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),          // 94: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),        // 95: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),       // 96: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),              // 97: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),             // 98: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),            // 99: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),           // 100: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),             // 101: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),            // 102: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),             // 103: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),          // 104: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),         // 105: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),              // 106: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),             // 107: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),          // 108: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),         // 109: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),             // 110: fanout.admin.v1.RevokeRequest
+	(*RevokeResponse)(nil),            // 111: fanout.admin.v1.RevokeResponse
+	(*TakeOverRequest)(nil),           // 112: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),          // 113: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),        // 114: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 115: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),             // 116: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),            // 117: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),        // 118: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),       // 119: fanout.admin.v1.DeleteTokenResponse
+	nil,                               // 120: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 121: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 122: fanout.admin.v1.VersionChange.Now
+	nil,                               // 123: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 124: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Descriptor)(nil),             // 125: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 126: google.protobuf.Timestamp
+	(*v11.CutOff)(nil),                // 127: fanout.tree.v1.CutOff
+	(*v11.PendingRef)(nil),            // 128: fanout.tree.v1.PendingRef
+	(*v11.UnreadRegistry)(nil),        // 129: fanout.tree.v1.UnreadRegistry
+	(*v1.Freeze)(nil),                 // 130: fanout.catalog.v1.Freeze
+	(*v11.Disk)(nil),                  // 131: fanout.tree.v1.Disk
+	(*v11.Trouble)(nil),               // 132: fanout.tree.v1.Trouble
+	(*v11.Shadow)(nil),                // 133: fanout.tree.v1.Shadow
+	(*v11.RegistryName)(nil),          // 134: fanout.tree.v1.RegistryName
+	(*v11.BlobProgress)(nil),          // 135: fanout.tree.v1.BlobProgress
+	(*v1.Scope)(nil),                  // 136: fanout.catalog.v1.Scope
+	(*v1.Record)(nil),                 // 137: fanout.catalog.v1.Record
+	(*v1.Rollout)(nil),                // 138: fanout.catalog.v1.Rollout
+	(*v1.Policy)(nil),                 // 139: fanout.catalog.v1.Policy
+	(*v1.GroupSettings)(nil),          // 140: fanout.catalog.v1.GroupSettings
+	(*v1.KeepRule)(nil),               // 141: fanout.catalog.v1.KeepRule
+	(*v1.ReleaseFile)(nil),            // 142: fanout.catalog.v1.ReleaseFile
+	(*v1.StoredPlan)(nil),             // 143: fanout.catalog.v1.StoredPlan
+	(*v1.Access)(nil),                 // 144: fanout.catalog.v1.Access
+	(*v1.FreezeException)(nil),        // 145: fanout.catalog.v1.FreezeException
+	(*durationpb.Duration)(nil),       // 146: google.protobuf.Duration
+	(*v1.JoinToken)(nil),              // 147: fanout.catalog.v1.JoinToken
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
-	2,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	11,  // 1: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	123, // 2: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	123, // 3: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	124, // 4: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
-	7,   // 5: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	125, // 6: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	126, // 7: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	127, // 8: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	124, // 9: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
-	8,   // 10: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	124, // 11: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	118, // 12: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	128, // 13: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	124, // 14: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	124, // 15: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	129, // 16: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	129, // 17: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	124, // 18: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	124, // 19: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	130, // 20: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	124, // 21: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	131, // 22: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	132, // 23: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	124, // 24: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	124, // 25: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	11,  // 26: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	125, // 27: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	126, // 28: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	127, // 29: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	124, // 30: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	124, // 31: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	130, // 32: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	124, // 33: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	14,  // 34: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	11,  // 35: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	130, // 36: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	124, // 37: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	17,  // 38: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	126, // 39: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	124, // 40: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	124, // 41: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	130, // 42: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	133, // 43: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	124, // 44: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	124, // 45: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	18,  // 46: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	124, // 47: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	124, // 48: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	21,  // 49: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	22,  // 50: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	124, // 51: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	124, // 52: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	7,   // 53: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	134, // 54: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 55: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	13,  // 56: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	135, // 57: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	11,  // 58: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	40,  // 59: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	136, // 60: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	137, // 61: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	28,  // 62: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	31,  // 63: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	21,  // 64: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	135, // 65: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	138, // 66: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	139, // 67: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	124, // 68: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	124, // 69: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	124, // 70: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	31,  // 71: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	124, // 72: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	124, // 73: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	124, // 74: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	81,  // 75: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	40,  // 76: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	41,  // 77: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	41,  // 78: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	124, // 79: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	41,  // 80: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	124, // 81: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	46,  // 82: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	124, // 83: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	31,  // 84: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	31,  // 85: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	138, // 86: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	134, // 87: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	134, // 88: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	134, // 89: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	69,  // 90: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	70,  // 91: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	71,  // 92: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	72,  // 93: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	75,  // 94: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	119, // 95: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	140, // 96: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	136, // 97: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	82,  // 98: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	80,  // 99: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	81,  // 100: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	78,  // 101: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	124, // 102: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	79,  // 103: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	120, // 104: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	124, // 105: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	75,  // 106: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	84,  // 107: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	75,  // 108: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	136, // 109: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	124, // 110: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	88,  // 111: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	121, // 112: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	11,  // 113: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	136, // 114: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	137, // 115: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	137, // 116: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	137, // 117: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	141, // 118: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	141, // 119: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	142, // 120: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	142, // 121: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	142, // 122: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	124, // 123: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	124, // 124: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	124, // 125: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	143, // 126: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	128, // 127: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	122, // 128: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	144, // 129: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	145, // 130: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	145, // 131: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	79,  // 132: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	124, // 133: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	3,   // 134: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	5,   // 135: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	9,   // 136: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	12,  // 137: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	15,  // 138: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	19,  // 139: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	23,  // 140: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	25,  // 141: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	27,  // 142: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	29,  // 143: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	32,  // 144: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	34,  // 145: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	36,  // 146: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	38,  // 147: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	42,  // 148: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	44,  // 149: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	47,  // 150: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	49,  // 151: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	51,  // 152: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	53,  // 153: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	57,  // 154: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	55,  // 155: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	59,  // 156: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	61,  // 157: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	63,  // 158: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	76,  // 159: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	86,  // 160: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	89,  // 161: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	91,  // 162: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	93,  // 163: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	95,  // 164: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	97,  // 165: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	99,  // 166: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	102, // 167: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	104, // 168: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	108, // 169: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	110, // 170: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	112, // 171: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	114, // 172: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	116, // 173: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	106, // 174: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	65,  // 175: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	67,  // 176: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	73,  // 177: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	83,  // 178: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	0,   // 179: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	4,   // 180: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	6,   // 181: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	10,  // 182: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	13,  // 183: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	16,  // 184: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	20,  // 185: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	24,  // 186: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	26,  // 187: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	28,  // 188: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	30,  // 189: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	33,  // 190: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	35,  // 191: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	37,  // 192: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	39,  // 193: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	43,  // 194: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	45,  // 195: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	48,  // 196: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	50,  // 197: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	52,  // 198: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	54,  // 199: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	58,  // 200: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	56,  // 201: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	60,  // 202: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	62,  // 203: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	64,  // 204: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	77,  // 205: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	87,  // 206: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	90,  // 207: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	92,  // 208: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	94,  // 209: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	96,  // 210: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	98,  // 211: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	100, // 212: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	103, // 213: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	105, // 214: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	109, // 215: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	111, // 216: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	113, // 217: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	115, // 218: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	117, // 219: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	107, // 220: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	66,  // 221: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	68,  // 222: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	74,  // 223: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	85,  // 224: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	1,   // 225: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	180, // [180:226] is the sub-list for method output_type
-	134, // [134:180] is the sub-list for method input_type
+	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
+	13,  // 1: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
+	125, // 2: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	125, // 3: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	126, // 4: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 5: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
+	127, // 6: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	128, // 7: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	129, // 8: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	126, // 9: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	10,  // 10: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
+	126, // 11: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	120, // 12: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	130, // 13: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	126, // 14: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	126, // 15: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	131, // 16: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	131, // 17: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	126, // 18: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	126, // 19: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	132, // 20: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	126, // 21: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	133, // 22: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	134, // 23: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	126, // 24: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	126, // 25: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 26: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	127, // 27: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	128, // 28: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	129, // 29: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	126, // 30: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	126, // 31: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	132, // 32: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	126, // 33: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	16,  // 34: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	13,  // 35: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	132, // 36: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	126, // 37: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	19,  // 38: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	128, // 39: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	126, // 40: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	126, // 41: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	132, // 42: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	135, // 43: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	126, // 44: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	126, // 45: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	20,  // 46: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	126, // 47: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	126, // 48: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 49: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	24,  // 50: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	126, // 51: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	126, // 52: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 53: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	136, // 54: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 55: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	15,  // 56: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	137, // 57: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	13,  // 58: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	42,  // 59: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	138, // 60: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	139, // 61: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	30,  // 62: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	33,  // 63: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	23,  // 64: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	137, // 65: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	140, // 66: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	141, // 67: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	126, // 68: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	126, // 69: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	126, // 70: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	33,  // 71: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	126, // 72: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	126, // 73: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	126, // 74: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	83,  // 75: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	42,  // 76: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	43,  // 77: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	43,  // 78: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	126, // 79: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	43,  // 80: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	126, // 81: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	48,  // 82: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	126, // 83: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	33,  // 84: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	33,  // 85: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	140, // 86: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	136, // 87: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	136, // 88: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	136, // 89: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	71,  // 90: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	72,  // 91: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	73,  // 92: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	74,  // 93: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	77,  // 94: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	121, // 95: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	142, // 96: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	138, // 97: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	84,  // 98: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	82,  // 99: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	83,  // 100: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	80,  // 101: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	126, // 102: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	81,  // 103: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	122, // 104: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	126, // 105: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	77,  // 106: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	86,  // 107: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	77,  // 108: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	138, // 109: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	126, // 110: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	90,  // 111: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	123, // 112: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	13,  // 113: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	138, // 114: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	139, // 115: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	139, // 116: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	139, // 117: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	143, // 118: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	143, // 119: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	144, // 120: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	144, // 121: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	144, // 122: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	126, // 123: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	126, // 124: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	126, // 125: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	145, // 126: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	130, // 127: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	124, // 128: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	146, // 129: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	147, // 130: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	147, // 131: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	81,  // 132: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	126, // 133: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 134: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 135: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 136: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 137: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 138: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 139: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	25,  // 140: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 141: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 142: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 143: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 144: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 145: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 146: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	40,  // 147: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	44,  // 148: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	46,  // 149: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	49,  // 150: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	51,  // 151: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	53,  // 152: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	55,  // 153: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	59,  // 154: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	57,  // 155: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	61,  // 156: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	63,  // 157: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	65,  // 158: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	78,  // 159: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	88,  // 160: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	91,  // 161: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	93,  // 162: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	95,  // 163: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	97,  // 164: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	99,  // 165: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	101, // 166: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	104, // 167: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	106, // 168: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	110, // 169: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	112, // 170: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	114, // 171: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	116, // 172: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	118, // 173: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	108, // 174: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	67,  // 175: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	69,  // 176: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	75,  // 177: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	85,  // 178: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	2,   // 179: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 180: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 181: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 182: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 183: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 184: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 185: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 186: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	26,  // 187: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 188: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 189: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 190: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 191: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 192: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 193: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	41,  // 194: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	45,  // 195: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	47,  // 196: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	50,  // 197: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	52,  // 198: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	54,  // 199: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	56,  // 200: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	60,  // 201: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	58,  // 202: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	62,  // 203: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	64,  // 204: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	66,  // 205: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	79,  // 206: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	89,  // 207: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	92,  // 208: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	94,  // 209: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	96,  // 210: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	98,  // 211: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	100, // 212: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	102, // 213: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	105, // 214: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	107, // 215: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	111, // 216: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	113, // 217: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	115, // 218: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	117, // 219: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	119, // 220: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	109, // 221: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	68,  // 222: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	70,  // 223: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	76,  // 224: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	87,  // 225: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	3,   // 226: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 227: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	181, // [181:228] is the sub-list for method output_type
+	134, // [134:181] is the sub-list for method input_type
 	134, // [134:134] is the sub-list for extension type_name
 	134, // [134:134] is the sub-list for extension extendee
 	0,   // [0:134] is the sub-list for field type_name
@@ -10796,7 +10929,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 	if File_fanout_admin_v1_admin_proto != nil {
 		return
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[68].OneofWrappers = []any{
+	file_fanout_admin_v1_admin_proto_msgTypes[70].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),
 		(*VerifyResponse_Ref)(nil),
 		(*VerifyResponse_Difference)(nil),
@@ -10808,7 +10941,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   123,
+			NumMessages:   125,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -67,6 +67,7 @@ const (
 	AdminService_Doctor_FullMethodName           = "/fanout.admin.v1.AdminService/Doctor"
 	AdminService_Ready_FullMethodName            = "/fanout.admin.v1.AdminService/Ready"
 	AdminService_Receipts_FullMethodName         = "/fanout.admin.v1.AdminService/Receipts"
+	AdminService_Unused_FullMethodName           = "/fanout.admin.v1.AdminService/Unused"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -217,6 +218,9 @@ type AdminServiceClient interface {
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
 	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
 	Receipts(ctx context.Context, in *ReceiptsRequest, opts ...grpc.CallOption) (*ReceiptsResponse, error)
+	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
+	// not answer counts as having all.
+	Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error)
 }
 
 type adminServiceClient struct {
@@ -789,6 +793,16 @@ func (c *adminServiceClient) Receipts(ctx context.Context, in *ReceiptsRequest, 
 	return out, nil
 }
 
+func (c *adminServiceClient) Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UnusedResponse)
+	err := c.cc.Invoke(ctx, AdminService_Unused_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -937,6 +951,9 @@ type AdminServiceServer interface {
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
 	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
 	Receipts(context.Context, *ReceiptsRequest) (*ReceiptsResponse, error)
+	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
+	// not answer counts as having all.
+	Unused(context.Context, *UnusedRequest) (*UnusedResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -1084,6 +1101,9 @@ func (UnimplementedAdminServiceServer) Ready(context.Context, *ReadyRequest) (*R
 }
 func (UnimplementedAdminServiceServer) Receipts(context.Context, *ReceiptsRequest) (*ReceiptsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Receipts not implemented")
+}
+func (UnimplementedAdminServiceServer) Unused(context.Context, *UnusedRequest) (*UnusedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Unused not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -1846,6 +1866,24 @@ func _AdminService_Receipts_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_Unused_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UnusedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Unused(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Unused_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Unused(ctx, req.(*UnusedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1988,6 +2026,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Receipts",
 			Handler:    _AdminService_Receipts_Handler,
+		},
+		{
+			MethodName: "Unused",
+			Handler:    _AdminService_Unused_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -81,7 +81,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57, 0}
 }
 
 // Kind says what happened.
@@ -206,7 +206,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -1263,7 +1263,10 @@ type PublishSettings struct {
 	// deletes defines how deleted tags are handled: ignore or propagate.
 	Deletes string `protobuf:"bytes,4,opt,name=deletes,proto3" json:"deletes,omitempty"`
 	// copies is the number of registries that must have the complete image before a publish is acknowledged.
-	Copies        uint32 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
+	// delete_limit is how many deleted tags are propagated within an hour without an approval. 0: ten, or one in
+	// twenty of all tags if that is more. Feature level 5.
+	DeleteLimit   uint32 `protobuf:"varint,10,opt,name=delete_limit,json=deleteLimit,proto3" json:"delete_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1329,6 +1332,13 @@ func (x *PublishSettings) GetDeletes() string {
 func (x *PublishSettings) GetCopies() uint32 {
 	if x != nil {
 		return x.Copies
+	}
+	return 0
+}
+
+func (x *PublishSettings) GetDeleteLimit() uint32 {
+	if x != nil {
+		return x.DeleteLimit
 	}
 	return 0
 }
@@ -1662,6 +1672,7 @@ type Change struct {
 	//	*Change_ArchiveRollout
 	//	*Change_SetPlan
 	//	*Change_AddFreezeException
+	//	*Change_Expire
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2001,6 +2012,15 @@ func (x *Change) GetAddFreezeException() *FreezeException {
 	return nil
 }
 
+func (x *Change) GetExpire() *Expire {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_Expire); ok {
+			return x.Expire
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -2171,6 +2191,11 @@ type Change_AddFreezeException struct {
 	AddFreezeException *FreezeException `protobuf:"bytes,72,opt,name=add_freeze_exception,json=addFreezeException,proto3,oneof"`
 }
 
+type Change_Expire struct {
+	// expire lets records expire, or leave the catalog. Headquarters only. Feature level 5.
+	Expire *Expire `protobuf:"bytes,80,opt,name=expire,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -2236,6 +2261,8 @@ func (*Change_ArchiveRollout) isChange_Kind() {}
 func (*Change_SetPlan) isChange_Kind() {}
 
 func (*Change_AddFreezeException) isChange_Kind() {}
+
+func (*Change_Expire) isChange_Kind() {}
 
 // ReplaceRecords replaces records that this group can't verify by those that its parent has now. Not at
 // headquarters. It requires feature level 2.
@@ -3514,7 +3541,10 @@ type Deletion struct {
 	// held means that there were too many deletions, and that this one waits for an operator's decision.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
 	// restore means that an operator wants the tag to be restored at the site.
-	Restore       bool `protobuf:"varint,6,opt,name=restore,proto3" json:"restore,omitempty"`
+	Restore bool `protobuf:"varint,6,opt,name=restore,proto3" json:"restore,omitempty"`
+	// expires means that the deletion is not propagated, and never held. The record expires when all registries of
+	// headquarters have deleted the tag. Feature level 5.
+	Expires       bool `protobuf:"varint,7,opt,name=expires,proto3" json:"expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3591,6 +3621,13 @@ func (x *Deletion) GetRestore() bool {
 	return false
 }
 
+func (x *Deletion) GetExpires() bool {
+	if x != nil {
+		return x.Expires
+	}
+	return false
+}
+
 // NoteDeletion adds a deletion to the list. If there are too many, all listed deletions are held.
 type NoteDeletion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3601,7 +3638,9 @@ type NoteDeletion struct {
 	// site is the site whose registry no longer has the tag.
 	Site string `protobuf:"bytes,3,opt,name=site,proto3" json:"site,omitempty"`
 	// expect is the revision of the record that the caller saw.
-	Expect        uint64 `protobuf:"varint,4,opt,name=expect,proto3" json:"expect,omitempty"`
+	Expect uint64 `protobuf:"varint,4,opt,name=expect,proto3" json:"expect,omitempty"`
+	// expires has the same meaning as in Deletion.
+	Expires       bool `protobuf:"varint,5,opt,name=expires,proto3" json:"expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3664,6 +3703,69 @@ func (x *NoteDeletion) GetExpect() uint64 {
 	return 0
 }
 
+func (x *NoteDeletion) GetExpires() bool {
+	if x != nil {
+		return x.Expires
+	}
+	return false
+}
+
+// Expire lets records expire whose tags all registries of headquarters have deleted. Each gets a new revision.
+// Records that have changed since, or that must stay, are left as they are.
+type Expire struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revisions are those of the records.
+	Revisions []uint64 `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"`
+	// unused means that the records have expired already, and that no site has their images. They become tombstones.
+	Unused        bool `protobuf:"varint,2,opt,name=unused,proto3" json:"unused,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Expire) Reset() {
+	*x = Expire{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Expire) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Expire) ProtoMessage() {}
+
+func (x *Expire) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Expire.ProtoReflect.Descriptor instead.
+func (*Expire) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Expire) GetRevisions() []uint64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return nil
+}
+
+func (x *Expire) GetUnused() bool {
+	if x != nil {
+		return x.Unused
+	}
+	return false
+}
+
 // SettleDeletion resolves a listed deletion without propagating it.
 type SettleDeletion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3682,7 +3784,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3796,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3809,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -3749,7 +3851,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +3863,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +3876,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -3822,7 +3924,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3834,7 +3936,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3847,7 +3949,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -3959,7 +4061,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3971,7 +4073,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3984,7 +4086,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -4220,7 +4322,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4334,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4347,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -4427,7 +4529,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4541,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4554,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -4475,7 +4577,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +4589,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +4602,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -4535,7 +4637,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +4649,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +4662,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Plan) GetName() string {
@@ -4629,7 +4731,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +4743,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +4756,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Wave) GetName() string {
@@ -4764,7 +4866,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4776,7 +4878,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4789,7 +4891,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -4844,7 +4946,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +4958,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +4971,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -4901,7 +5003,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +5015,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +5028,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Check) GetUrl() string {
@@ -5003,7 +5105,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5117,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5130,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Window) GetAllow() []string {
@@ -5060,7 +5162,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +5174,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +5187,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -5148,7 +5250,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5262,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5275,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Policy) GetName() string {
@@ -5273,7 +5375,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5387,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5400,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Rollout) GetId() string {
@@ -5481,7 +5583,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5493,7 +5595,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5506,7 +5608,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -5594,7 +5696,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5606,7 +5708,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5619,7 +5721,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -5661,7 +5763,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5673,7 +5775,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5686,7 +5788,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -5735,7 +5837,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +5849,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +5862,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -5808,7 +5910,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5820,7 +5922,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5833,7 +5935,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Undone) GetBy() string {
@@ -5881,7 +5983,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5893,7 +5995,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5906,7 +6008,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -5963,7 +6065,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5975,7 +6077,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5988,7 +6090,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -6064,7 +6166,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6178,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6191,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Exception) GetPast() string {
@@ -6155,7 +6257,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6269,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6282,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -6294,7 +6396,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6306,7 +6408,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6319,7 +6421,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -6397,7 +6499,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6409,7 +6511,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6422,7 +6524,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -6526,7 +6628,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6538,7 +6640,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6551,7 +6653,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -6611,7 +6713,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6623,7 +6725,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6636,7 +6738,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -6728,7 +6830,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6740,7 +6842,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6753,7 +6855,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -6808,7 +6910,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6820,7 +6922,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6833,7 +6935,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -6904,7 +7006,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6916,7 +7018,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6929,7 +7031,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -6994,7 +7096,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7006,7 +7108,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7019,7 +7121,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -7055,7 +7157,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7067,7 +7169,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7080,7 +7182,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -7134,7 +7236,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7248,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7261,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -7226,7 +7328,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7238,7 +7340,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7251,7 +7353,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -7286,7 +7388,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7400,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7413,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -7338,7 +7440,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +7452,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +7465,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -7407,7 +7509,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7419,7 +7521,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7432,7 +7534,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetPlan) GetName() string {
@@ -7464,7 +7566,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7476,7 +7578,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7489,7 +7591,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -7534,7 +7636,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7546,7 +7648,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7559,7 +7661,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -7623,7 +7725,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7635,7 +7737,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7648,7 +7750,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7705,7 +7807,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7717,7 +7819,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7730,7 +7832,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -7779,7 +7881,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7791,7 +7893,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7804,7 +7906,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -7825,7 +7927,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7837,7 +7939,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7850,7 +7952,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -7949,13 +8051,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\thold_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bholdTime\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
 	"\x0fPublishSettings\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x1a\n" +
 	"\bexisting\x18\x03 \x01(\tR\bexisting\x12\x18\n" +
 	"\adeletes\x18\x04 \x01(\tR\adeletes\x12\x16\n" +
-	"\x06copies\x18\x05 \x01(\rR\x06copies\"C\n" +
+	"\x06copies\x18\x05 \x01(\rR\x06copies\x12!\n" +
+	"\fdelete_limit\x18\n" +
+	" \x01(\rR\vdeleteLimit\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xc8\x02\n" +
@@ -7978,7 +8082,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\achanges\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12\x14\n" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xd7\x11\n" +
+	" \x01(\tR\bchecksum\"\x8c\x12\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -8016,7 +8120,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rset_authority\x18@ \x01(\v2\x1f.fanout.catalog.v1.SetAuthorityH\x00R\fsetAuthority\x12L\n" +
 	"\x0farchive_rollout\x18F \x01(\v2!.fanout.catalog.v1.ArchiveRolloutH\x00R\x0earchiveRollout\x127\n" +
 	"\bset_plan\x18G \x01(\v2\x1a.fanout.catalog.v1.SetPlanH\x00R\asetPlan\x12V\n" +
-	"\x14add_freeze_exception\x18H \x01(\v2\".fanout.catalog.v1.FreezeExceptionH\x00R\x12addFreezeExceptionB\x06\n" +
+	"\x14add_freeze_exception\x18H \x01(\v2\".fanout.catalog.v1.FreezeExceptionH\x00R\x12addFreezeException\x123\n" +
+	"\x06expire\x18P \x01(\v2\x19.fanout.catalog.v1.ExpireH\x00R\x06expireB\x06\n" +
 	"\x04kind\"L\n" +
 	"\x0eReplaceRecords\x12:\n" +
 	"\arecords\x18\x01 \x03(\v2 .fanout.catalog.v1.ReplaceRecordR\arecords\"Z\n" +
@@ -8112,7 +8217,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xb5\x01\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xcf\x01\n" +
 	"\bDeletion\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -8121,14 +8226,19 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04site\x18\x03 \x01(\tR\x04site\x125\n" +
 	"\bnoted_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\anotedAt\x12\x12\n" +
 	"\x04held\x18\x05 \x01(\bR\x04held\x12\x18\n" +
-	"\arestore\x18\x06 \x01(\bR\arestore\"l\n" +
+	"\arestore\x18\x06 \x01(\bR\arestore\x12\x18\n" +
+	"\aexpires\x18\a \x01(\bR\aexpires\"\x86\x01\n" +
 	"\fNoteDeletion\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
 	"\x04site\x18\x03 \x01(\tR\x04site\x12\x16\n" +
-	"\x06expect\x18\x04 \x01(\x04R\x06expect\"p\n" +
+	"\x06expect\x18\x04 \x01(\x04R\x06expect\x12\x18\n" +
+	"\aexpires\x18\x05 \x01(\bR\aexpires\">\n" +
+	"\x06Expire\x12\x1c\n" +
+	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x16\n" +
+	"\x06unused\x18\x02 \x01(\bR\x06unused\"p\n" +
 	"\x0eSettleDeletion\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -8525,7 +8635,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
@@ -8568,94 +8678,95 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*SettleConflict)(nil),        // 38: fanout.catalog.v1.SettleConflict
 	(*Deletion)(nil),              // 39: fanout.catalog.v1.Deletion
 	(*NoteDeletion)(nil),          // 40: fanout.catalog.v1.NoteDeletion
-	(*SettleDeletion)(nil),        // 41: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 42: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 43: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 44: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 45: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 46: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 47: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 48: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 49: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 50: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 51: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 52: fanout.catalog.v1.Check
-	(*Window)(nil),                // 53: fanout.catalog.v1.Window
-	(*Release)(nil),               // 54: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 55: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 56: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 57: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 58: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 59: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 60: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 61: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 62: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 63: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 64: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 65: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 66: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 67: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 68: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 69: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 70: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 71: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 72: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 73: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 74: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 75: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 76: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 77: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 78: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 79: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 80: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 81: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 82: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 83: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 84: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 85: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 86: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 87: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 88: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 89: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 90: google.protobuf.Duration
-	(*Signature)(nil),             // 91: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 92: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 93: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 94: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 95: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 96: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 97: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 98: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 99: fanout.catalog.v1.JoinToken
+	(*Expire)(nil),                // 41: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 42: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 43: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 44: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 45: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 46: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 47: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 48: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 49: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 50: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 51: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 52: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 53: fanout.catalog.v1.Check
+	(*Window)(nil),                // 54: fanout.catalog.v1.Window
+	(*Release)(nil),               // 55: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 56: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 57: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 58: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 59: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 60: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 61: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 62: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 63: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 64: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 65: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 66: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 67: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 68: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 69: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 70: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 71: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 72: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 73: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 74: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 75: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 76: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 77: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 78: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 79: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 80: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 81: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 82: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 83: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 84: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 85: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 86: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 87: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 88: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 89: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 90: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 91: google.protobuf.Duration
+	(*Signature)(nil),             // 92: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 93: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 94: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 95: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 96: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 97: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 98: fanout.catalog.v1.SetAuthority
+	(*Access)(nil),                // 99: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 100: fanout.catalog.v1.JoinToken
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	89,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	89,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	54,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	90,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	91,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	90,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	90,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	55,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	91,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	92,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	89,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	89,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	89,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	90,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	90,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	90,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
 	6,   // 12: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	9,   // 13: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	10,  // 14: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
 	9,   // 15: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
 	8,   // 16: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	86,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	87,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	8,   // 18: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	15,  // 19: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	16,  // 20: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	90,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	87,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	91,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	88,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
 	12,  // 23: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
 	18,  // 24: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	11,  // 25: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	89,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	90,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
 	20,  // 27: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
 	24,  // 28: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
 	25,  // 29: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
@@ -8669,160 +8780,161 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	35,  // 37: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
 	37,  // 38: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
 	38,  // 39: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	42,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	43,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	43,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	44,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
 	40,  // 42: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	41,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	70,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	71,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	72,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	80,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	84,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	85,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	42,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	71,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	72,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	73,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	81,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	85,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	86,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
 	23,  // 50: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	92,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	93,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
 	21,  // 52: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	93,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	94,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	95,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	96,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	97,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	77,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	79,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	82,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	22,  // 61: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 62: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 63: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 64: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	89,  // 65: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	89,  // 66: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	3,   // 67: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 68: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 69: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	12,  // 70: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 71: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	12,  // 72: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 73: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	12,  // 74: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 75: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	14,  // 76: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 77: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 78: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	89,  // 79: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	89,  // 80: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	89,  // 81: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	36,  // 82: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	89,  // 83: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 84: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	17,  // 85: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 86: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	56,  // 87: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	55,  // 88: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	81,  // 89: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	60,  // 90: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	45,  // 91: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 92: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	13,  // 93: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	17,  // 94: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	47,  // 95: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	46,  // 96: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	36,  // 97: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	39,  // 98: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	56,  // 99: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	76,  // 100: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 101: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 102: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	89,  // 103: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	14,  // 104: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 105: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	55,  // 106: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	81,  // 107: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	81,  // 108: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	28,  // 109: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	29,  // 110: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	98,  // 111: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	99,  // 112: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	78,  // 113: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	60,  // 114: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	76,  // 115: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	62,  // 116: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	49,  // 117: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	90,  // 118: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	50,  // 119: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	50,  // 120: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	53,  // 121: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	90,  // 122: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	88,  // 123: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	51,  // 124: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	52,  // 125: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	90,  // 126: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	90,  // 127: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 128: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 129: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	90,  // 130: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	57,  // 131: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	48,  // 132: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	63,  // 133: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	67,  // 134: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	89,  // 135: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	89,  // 136: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	69,  // 137: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	59,  // 138: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	61,  // 139: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	57,  // 140: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 141: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 142: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	58,  // 143: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 144: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	89,  // 145: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	59,  // 146: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	89,  // 147: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	89,  // 148: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	64,  // 149: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	61,  // 150: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	89,  // 151: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	89,  // 152: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	90,  // 153: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	65,  // 154: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	64,  // 155: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	89,  // 156: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	90,  // 157: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	90,  // 158: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	89,  // 159: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	66,  // 160: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	89,  // 161: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	89,  // 162: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	89,  // 163: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	90,  // 164: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	68,  // 165: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	89,  // 166: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	89,  // 167: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	89,  // 168: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 169: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	56,  // 170: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	74,  // 171: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	75,  // 172: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	90,  // 173: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	73,  // 174: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	90,  // 175: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	66,  // 176: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	89,  // 177: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	76,  // 178: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	89,  // 179: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	55,  // 180: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	55,  // 181: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	89,  // 182: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	89,  // 183: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	82,  // 184: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	89,  // 185: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	83,  // 186: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	81,  // 187: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	81,  // 188: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	189, // [189:189] is the sub-list for method output_type
-	189, // [189:189] is the sub-list for method input_type
-	189, // [189:189] is the sub-list for extension type_name
-	189, // [189:189] is the sub-list for extension extendee
-	0,   // [0:189] is the sub-list for field type_name
+	94,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	95,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	96,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	97,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	98,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	78,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	80,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	83,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	41,  // 61: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	22,  // 62: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 63: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 64: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 65: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	90,  // 66: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	90,  // 67: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	3,   // 68: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 69: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 70: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	12,  // 71: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 72: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	12,  // 73: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 74: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	12,  // 75: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 76: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	14,  // 77: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 78: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 79: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	90,  // 80: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	90,  // 81: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	90,  // 82: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	36,  // 83: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	90,  // 84: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 85: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	17,  // 86: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 87: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	57,  // 88: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	56,  // 89: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	82,  // 90: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	61,  // 91: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	46,  // 92: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 93: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	13,  // 94: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	17,  // 95: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	48,  // 96: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	47,  // 97: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	36,  // 98: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	39,  // 99: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	57,  // 100: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	77,  // 101: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 102: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 103: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	90,  // 104: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	14,  // 105: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 106: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	56,  // 107: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	82,  // 108: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	82,  // 109: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	28,  // 110: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	29,  // 111: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	99,  // 112: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	100, // 113: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	79,  // 114: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	61,  // 115: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	77,  // 116: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	63,  // 117: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	50,  // 118: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	91,  // 119: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	51,  // 120: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	51,  // 121: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	54,  // 122: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	91,  // 123: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	89,  // 124: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	52,  // 125: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	53,  // 126: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	91,  // 127: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	91,  // 128: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 129: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 130: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	91,  // 131: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	58,  // 132: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	49,  // 133: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	64,  // 134: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	68,  // 135: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	90,  // 136: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	90,  // 137: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	70,  // 138: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	60,  // 139: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	62,  // 140: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	58,  // 141: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 142: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 143: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	59,  // 144: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 145: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	90,  // 146: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	60,  // 147: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	90,  // 148: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	90,  // 149: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	65,  // 150: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	62,  // 151: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	90,  // 152: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	90,  // 153: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	91,  // 154: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	66,  // 155: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	65,  // 156: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	90,  // 157: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	91,  // 158: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	91,  // 159: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	90,  // 160: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	67,  // 161: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	90,  // 162: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	90,  // 163: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	90,  // 164: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	91,  // 165: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	69,  // 166: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	90,  // 167: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	90,  // 168: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	90,  // 169: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 170: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	57,  // 171: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	75,  // 172: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	76,  // 173: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	91,  // 174: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	74,  // 175: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	91,  // 176: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	67,  // 177: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	90,  // 178: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	77,  // 179: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	90,  // 180: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	56,  // 181: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	56,  // 182: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	90,  // 183: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	90,  // 184: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	83,  // 185: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	90,  // 186: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	84,  // 187: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	82,  // 188: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	82,  // 189: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	190, // [190:190] is the sub-list for method output_type
+	190, // [190:190] is the sub-list for method input_type
+	190, // [190:190] is the sub-list for extension type_name
+	190, // [190:190] is the sub-list for extension extendee
+	0,   // [0:190] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -8866,9 +8978,10 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_ArchiveRollout)(nil),
 		(*Change_SetPlan)(nil),
 		(*Change_AddFreezeException)(nil),
+		(*Change_Expire)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[42].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -8880,7 +8993,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[48].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[49].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -8890,7 +9003,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   87,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
