@@ -93,6 +93,7 @@ var Methods = map[string]Method{
 
 	adminService + "Publish":          {Agents: Members, Verb: Publish},
 	adminService + "Unpublish":        {Agents: Members, Verb: Publish},
+	adminService + "Purge":            {Agents: Members, Verb: Publish},
 	adminService + "Undo":             {Agents: Members, Verb: Publish},
 	adminService + "SettleConflict":   {Agents: Members, Verb: Publish},
 	adminService + "AllowDeletions":   {Agents: Members, Verb: Publish},

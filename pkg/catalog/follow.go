@@ -259,7 +259,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 	}
 }
 
-// prune removes tombstones up to a revision.
+// prune removes tombstones up to a revision, except recent purges.
 func (m *Machine) prune(through uint64) ([]Ref, *Refusal) {
 	switch {
 	case m.position.Epoch == "" || m.resync != "":
@@ -272,7 +272,8 @@ func (m *Machine) prune(through uint64) ([]Ref, *Refusal) {
 	}
 	var old []*catalogv1.Record
 	m.revisions.Scan(func(rec *catalogv1.Record) bool {
-		if rec.Revision <= through && Tombstone(rec) {
+		stays := m.level >= LifecycleLevel && StillPurges(rec, m.time())
+		if rec.Revision <= through && Tombstone(rec) && !stays {
 			old = append(old, rec)
 		}
 		return rec.Revision <= through

@@ -68,6 +68,9 @@ func shownDigest(rec *catalogv1.Record, group string) string {
 func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	it := r.Items[i]
 	ref := itemRef(it)
+	if err := e.m.checkNotPurged(ref, it.Target.GetDigest()); err != nil {
+		return err
+	}
 	rec := e.record(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}

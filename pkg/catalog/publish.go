@@ -72,6 +72,11 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	if err != nil {
 		return nil, err
 	}
+	if p.Origin == "" {
+		if err := m.checkNotPurged(ref, p.Target.Digest); err != nil {
+			return nil, err
+		}
+	}
 	resolved := m.resolvedBy(ref, p)
 	if len(p.Settles) > 0 && len(resolved) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
@@ -189,6 +194,9 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	if err != nil {
 		return nil, err
 	}
+	if u.Purge {
+		return m.purge(u, held, actor)
+	}
 	if held == nil || Tombstone(held) {
 		return nil, refuse(ErrUnchanged, "%s is not published", ref)
 	}
@@ -202,6 +210,13 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	}
 	e := m.edit(actor)
 	rec := e.record(ref)
+	e.delete(rec)
+	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = u.Origin, "", u.Traceparent
+	return e.commit(ref), nil
+}
+
+// delete makes a record a tombstone.
+func (e *edit) delete(rec *catalogv1.Record) {
 	e.settleAll(rec)
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {
@@ -210,8 +225,6 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 		}
 	}
 	rec.Releases, rec.Deleted = nil, true
-	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = u.Origin, "", u.Traceparent
-	return e.commit(ref), nil
 }
 
 // commit computes the sum of rec, which has the next revision, and stores it as the record of its ref.

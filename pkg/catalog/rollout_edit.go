@@ -126,6 +126,7 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 		if !Tombstone(rec) {
 			rec.RemovalTraceparent = ""
+			endPurge(rec)
 		}
 		rec.Revision = e.m.position.Revision + 1
 		rec.PublishedAt, rec.PublishedBy = e.m.now(), e.by

@@ -41,7 +41,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
 		if rec.Revision > snap.Position().GetRevision() {
 			break
 		}
-		if !catalog.Tombstone(rec) {
+		if !catalog.Tombstone(rec) || snap.Level() >= catalog.LifecycleLevel && catalog.StillPurges(rec, now) {
 			continue
 		}
 		age := now.Sub(rec.GetPublishedAt().AsTime())

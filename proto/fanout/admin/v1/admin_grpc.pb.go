@@ -33,6 +33,7 @@ const (
 	AdminService_Members_FullMethodName          = "/fanout.admin.v1.AdminService/Members"
 	AdminService_Version_FullMethodName          = "/fanout.admin.v1.AdminService/Version"
 	AdminService_Unpublish_FullMethodName        = "/fanout.admin.v1.AdminService/Unpublish"
+	AdminService_Purge_FullMethodName            = "/fanout.admin.v1.AdminService/Purge"
 	AdminService_Undo_FullMethodName             = "/fanout.admin.v1.AdminService/Undo"
 	AdminService_Conflicts_FullMethodName        = "/fanout.admin.v1.AdminService/Conflicts"
 	AdminService_SettleConflict_FullMethodName   = "/fanout.admin.v1.AdminService/SettleConflict"
@@ -116,6 +117,9 @@ type AdminServiceClient interface {
 	// only. If the ref is deleted already, nothing changes and the response has already set.
 	// NOT_FOUND: the ref is not in the catalog.
 	Unpublish(ctx context.Context, in *UnpublishRequest, opts ...grpc.CallOption) (*UnpublishResponse, error)
+	// Purge deletes a ref, and makes every site remove its images for good. It is a call of its own, so that an
+	// older agent refuses it.
+	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
 	Undo(ctx context.Context, in *UndoRequest, opts ...grpc.CallOption) (*UndoResponse, error)
@@ -399,6 +403,16 @@ func (c *adminServiceClient) Unpublish(ctx context.Context, in *UnpublishRequest
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UnpublishResponse)
 	err := c.cc.Invoke(ctx, AdminService_Unpublish_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeResponse)
+	err := c.cc.Invoke(ctx, AdminService_Purge_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -849,6 +863,9 @@ type AdminServiceServer interface {
 	// only. If the ref is deleted already, nothing changes and the response has already set.
 	// NOT_FOUND: the ref is not in the catalog.
 	Unpublish(context.Context, *UnpublishRequest) (*UnpublishResponse, error)
+	// Purge deletes a ref, and makes every site remove its images for good. It is a call of its own, so that an
+	// older agent refuses it.
+	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
 	Undo(context.Context, *UndoRequest) (*UndoResponse, error)
@@ -999,6 +1016,9 @@ func (UnimplementedAdminServiceServer) Version(context.Context, *VersionRequest)
 }
 func (UnimplementedAdminServiceServer) Unpublish(context.Context, *UnpublishRequest) (*UnpublishResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Unpublish not implemented")
+}
+func (UnimplementedAdminServiceServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedAdminServiceServer) Undo(context.Context, *UndoRequest) (*UndoResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Undo not implemented")
@@ -1296,6 +1316,24 @@ func _AdminService_Unpublish_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Unpublish(ctx, req.(*UnpublishRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Purge(ctx, req.(*PurgeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1914,6 +1952,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Unpublish",
 			Handler:    _AdminService_Unpublish_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _AdminService_Purge_Handler,
 		},
 		{
 			MethodName: "Undo",

@@ -501,7 +501,8 @@ type Lifecycle struct {
 	// keep it, and no other site gets it. In a tombstone it means that no site has the image any more.
 	ExpiredAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expired_at,json=expiredAt,proto3" json:"expired_at,omitempty"`
 	// purged are the digests of images that every site must remove from the repository, sorted. Only a tombstone
-	// has them.
+	// has them. Each is also listed by a tombstone under the ref of its pin, which a push to the tag does not
+	// replace.
 	Purged []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
 	// pinned_until is when a pin ends. Absent: the record is no pin, or the pin does not end.
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
@@ -2636,7 +2637,12 @@ type Unpublish struct {
 	// origin. It is refused unless the deletion has been listed for a while and is not held.
 	Observed bool `protobuf:"varint,6,opt,name=observed,proto3" json:"observed,omitempty"`
 	// traceparent becomes the removal_traceparent of the record.
-	Traceparent   string `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Traceparent string `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// purge also orders every site to remove the images of the ref for good. The record may be a tombstone
+	// already. Feature level 5.
+	Purge bool `protobuf:"varint,20,opt,name=purge,proto3" json:"purge,omitempty"`
+	// target is the image to purge if the ref is that of a pin and has no record.
+	Target        *Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2718,6 +2724,20 @@ func (x *Unpublish) GetTraceparent() string {
 		return x.Traceparent
 	}
 	return ""
+}
+
+func (x *Unpublish) GetPurge() bool {
+	if x != nil {
+		return x.Purge
+	}
+	return false
+}
+
+func (x *Unpublish) GetTarget() *Descriptor {
+	if x != nil {
+		return x.Target
+	}
+	return nil
 }
 
 // Import applies records from the parent. A record is applied if its revision is higher than that of the
@@ -8149,7 +8169,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\asettles\x18\v \x03(\tR\asettles\x129\n" +
 	"\n" +
 	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x12\x1a\n" +
-	"\bchildren\x18\x1e \x03(\tR\bchildren\"\xc7\x01\n" +
+	"\bchildren\x18\x1e \x03(\tR\bchildren\"\x94\x02\n" +
 	"\tUnpublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8159,7 +8179,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x03tag\x18\x04 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06origin\x18\x05 \x01(\tR\x06origin\x12\x1a\n" +
 	"\bobserved\x18\x06 \x01(\bR\bobserved\x12 \n" +
-	"\vtraceparent\x18\a \x01(\tR\vtraceparent\"\xca\x02\n" +
+	"\vtraceparent\x18\a \x01(\tR\vtraceparent\x12\x14\n" +
+	"\x05purge\x18\x14 \x01(\bR\x05purge\x125\n" +
+	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xca\x02\n" +
 	"\x06Import\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -8808,133 +8830,134 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 65: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
 	90,  // 66: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
 	90,  // 67: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	3,   // 68: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 69: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 70: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	12,  // 71: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 72: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	12,  // 73: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 74: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	12,  // 75: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 76: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	14,  // 77: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 78: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 79: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	90,  // 80: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	90,  // 81: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	90,  // 82: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	36,  // 83: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	90,  // 84: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 85: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	17,  // 86: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 87: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	57,  // 88: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	56,  // 89: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	82,  // 90: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	61,  // 91: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	46,  // 92: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 93: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	13,  // 94: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	17,  // 95: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	48,  // 96: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	47,  // 97: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	36,  // 98: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	39,  // 99: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	57,  // 100: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	77,  // 101: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 102: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 103: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	90,  // 104: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	14,  // 105: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 106: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	56,  // 107: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	82,  // 108: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	82,  // 109: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	28,  // 110: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	29,  // 111: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	99,  // 112: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	100, // 113: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	79,  // 114: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	61,  // 115: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	77,  // 116: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	63,  // 117: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	50,  // 118: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	91,  // 119: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	51,  // 120: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	51,  // 121: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	54,  // 122: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	91,  // 123: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	89,  // 124: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	52,  // 125: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	53,  // 126: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	91,  // 127: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	91,  // 128: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 129: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 130: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 131: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	58,  // 132: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	49,  // 133: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	64,  // 134: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	68,  // 135: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	90,  // 136: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	90,  // 137: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	70,  // 138: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	60,  // 139: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	62,  // 140: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	58,  // 141: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 142: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 143: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	59,  // 144: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 145: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	90,  // 146: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	60,  // 147: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	90,  // 148: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	90,  // 149: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	65,  // 150: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	62,  // 151: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	90,  // 152: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	90,  // 153: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	91,  // 154: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	66,  // 155: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	65,  // 156: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	90,  // 157: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	91,  // 158: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	91,  // 159: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	90,  // 160: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	67,  // 161: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	90,  // 162: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	90,  // 163: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	90,  // 164: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	91,  // 165: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	69,  // 166: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	90,  // 167: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	90,  // 168: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	90,  // 169: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 170: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	57,  // 171: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	75,  // 172: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	76,  // 173: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	91,  // 174: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	74,  // 175: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	91,  // 176: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	67,  // 177: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	90,  // 178: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	77,  // 179: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	90,  // 180: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	56,  // 181: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	56,  // 182: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	90,  // 183: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	90,  // 184: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	83,  // 185: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	90,  // 186: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	84,  // 187: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	82,  // 188: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	82,  // 189: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	190, // [190:190] is the sub-list for method output_type
-	190, // [190:190] is the sub-list for method input_type
-	190, // [190:190] is the sub-list for extension type_name
-	190, // [190:190] is the sub-list for extension extendee
-	0,   // [0:190] is the sub-list for field type_name
+	2,   // 68: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 69: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 70: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 71: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	12,  // 72: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 73: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	12,  // 74: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 75: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	12,  // 76: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 77: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	14,  // 78: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 79: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 80: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	90,  // 81: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	90,  // 82: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	90,  // 83: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	36,  // 84: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	90,  // 85: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 86: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	17,  // 87: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 88: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	57,  // 89: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	56,  // 90: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	82,  // 91: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	61,  // 92: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	46,  // 93: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 94: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	13,  // 95: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	17,  // 96: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	48,  // 97: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	47,  // 98: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	36,  // 99: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	39,  // 100: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	57,  // 101: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	77,  // 102: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 103: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 104: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	90,  // 105: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	14,  // 106: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 107: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	56,  // 108: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	82,  // 109: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	82,  // 110: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	28,  // 111: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	29,  // 112: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	99,  // 113: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	100, // 114: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	79,  // 115: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	61,  // 116: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	77,  // 117: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	63,  // 118: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	50,  // 119: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	91,  // 120: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	51,  // 121: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	51,  // 122: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	54,  // 123: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	91,  // 124: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	89,  // 125: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	52,  // 126: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	53,  // 127: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	91,  // 128: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	91,  // 129: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 130: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 131: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	91,  // 132: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	58,  // 133: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	49,  // 134: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	64,  // 135: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	68,  // 136: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	90,  // 137: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	90,  // 138: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	70,  // 139: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	60,  // 140: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	62,  // 141: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	58,  // 142: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 143: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 144: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	59,  // 145: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 146: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	90,  // 147: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	60,  // 148: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	90,  // 149: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	90,  // 150: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	65,  // 151: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	62,  // 152: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	90,  // 153: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	90,  // 154: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	91,  // 155: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	66,  // 156: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	65,  // 157: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	90,  // 158: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	91,  // 159: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	91,  // 160: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	90,  // 161: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	67,  // 162: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	90,  // 163: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	90,  // 164: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	90,  // 165: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	91,  // 166: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	69,  // 167: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	90,  // 168: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	90,  // 169: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	90,  // 170: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 171: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	57,  // 172: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	75,  // 173: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	76,  // 174: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	91,  // 175: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	74,  // 176: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	91,  // 177: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	67,  // 178: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	90,  // 179: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	77,  // 180: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	90,  // 181: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	56,  // 182: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	56,  // 183: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	90,  // 184: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	90,  // 185: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	83,  // 186: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	90,  // 187: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	84,  // 188: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	82,  // 189: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	82,  // 190: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	191, // [191:191] is the sub-list for method output_type
+	191, // [191:191] is the sub-list for method input_type
+	191, // [191:191] is the sub-list for extension type_name
+	191, // [191:191] is the sub-list for extension extendee
+	0,   // [0:191] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }

@@ -2085,7 +2085,10 @@ type SiteHealth struct {
 	AcceptedChanged uint64 `protobuf:"varint,112,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
 	// cloned is set by a root if two agents claim to be the site, or to lead its group. reason names their
 	// addresses, and nothing counts as delivered there.
-	Cloned        bool `protobuf:"varint,113,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	Cloned bool `protobuf:"varint,113,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	// purges is how far the site is with the purges in its catalog. Absent: its agent does not know purges, or an
+	// agent above has left this out.
+	Purges        *PurgeReport `protobuf:"bytes,130,opt,name=purges,proto3" json:"purges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2435,6 +2438,141 @@ func (x *SiteHealth) GetCloned() bool {
 	return false
 }
 
+func (x *SiteHealth) GetPurges() *PurgeReport {
+	if x != nil {
+		return x.Purges
+	}
+	return nil
+}
+
+// PurgeReport lists the purges that a site knows, by the revisions of their records.
+type PurgeReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is the catalog revision up to which the lists are complete.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// done are the purges of which nothing is left at the site.
+	Done []uint64 `protobuf:"varint,2,rep,packed,name=done,proto3" json:"done,omitempty"`
+	// open are the others.
+	Open          []*OpenPurge `protobuf:"bytes,3,rep,name=open,proto3" json:"open,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeReport) Reset() {
+	*x = PurgeReport{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeReport) ProtoMessage() {}
+
+func (x *PurgeReport) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
+func (*PurgeReport) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *PurgeReport) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *PurgeReport) GetDone() []uint64 {
+	if x != nil {
+		return x.Done
+	}
+	return nil
+}
+
+func (x *PurgeReport) GetOpen() []*OpenPurge {
+	if x != nil {
+		return x.Open
+	}
+	return nil
+}
+
+// OpenPurge is a purge of which something is left at a site.
+type OpenPurge struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is that of the record.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// state is waiting, awaiting-gc, kept or refused: see SiteRef.purge.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// trouble describes what prevents the purge. Absent: nothing does, or the site has too many to describe.
+	Trouble       *Trouble `protobuf:"bytes,3,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenPurge) Reset() {
+	*x = OpenPurge{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenPurge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenPurge) ProtoMessage() {}
+
+func (x *OpenPurge) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
+func (*OpenPurge) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *OpenPurge) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *OpenPurge) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *OpenPurge) GetTrouble() *Trouble {
+	if x != nil {
+		return x.Trouble
+	}
+	return nil
+}
+
 // Shadow describes a site in shadow mode.
 type Shadow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2447,7 +2585,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2597,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2610,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -2495,7 +2633,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2507,7 +2645,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2520,7 +2658,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -2550,7 +2688,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2700,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2713,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -2656,7 +2794,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2806,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2819,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -2859,7 +2997,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +3009,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +3022,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -2977,7 +3115,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +3127,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +3140,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3082,7 +3220,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3232,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3245,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3167,7 +3305,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3317,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3330,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3232,7 +3370,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3244,7 +3382,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3257,7 +3395,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -3298,7 +3436,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3310,7 +3448,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3323,7 +3461,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Checksums) GetId() string {
@@ -3365,7 +3503,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3515,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3528,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -3434,7 +3572,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3584,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3597,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -3554,7 +3692,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3704,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3717,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -3614,7 +3752,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3764,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3777,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -3667,7 +3805,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3817,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3830,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -3732,7 +3870,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3882,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3895,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 // IdentifyResponse identifies an agent.
@@ -3795,7 +3933,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +3945,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +3958,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -3936,7 +4074,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4086,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4099,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4070,7 +4208,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4082,7 +4220,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4095,7 +4233,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4121,7 +4259,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4271,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4284,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -4181,7 +4319,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4331,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4344,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4233,7 +4371,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4383,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4396,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -4432,7 +4570,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x0f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb9\x0f\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4483,7 +4621,16 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tindex_sum\x18n \x01(\x06R\bindexSum\x12)\n" +
 	"\x10accepted_missing\x18o \x01(\x04R\x0facceptedMissing\x12)\n" +
 	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\x12\x16\n" +
-	"\x06cloned\x18q \x01(\bR\x06cloned\"'\n" +
+	"\x06cloned\x18q \x01(\bR\x06cloned\x124\n" +
+	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\"l\n" +
+	"\vPurgeReport\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04done\x18\x02 \x03(\x04R\x04done\x12-\n" +
+	"\x04open\x18\x03 \x03(\v2\x19.fanout.tree.v1.OpenPurgeR\x04open\"p\n" +
+	"\tOpenPurge\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x121\n" +
+	"\atrouble\x18\x03 \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\"'\n" +
 	"\x06Shadow\x12\x1d\n" +
 	"\n" +
 	"taken_over\x18\x01 \x03(\tR\ttakenOver\"4\n" +
@@ -4663,7 +4810,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*GetRecordsRequest)(nil),     // 0: fanout.tree.v1.GetRecordsRequest
 	(*GetRecordsResponse)(nil),    // 1: fanout.tree.v1.GetRecordsResponse
@@ -4689,156 +4836,161 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*HealthUpdate)(nil),          // 21: fanout.tree.v1.HealthUpdate
 	(*GroupHealth)(nil),           // 22: fanout.tree.v1.GroupHealth
 	(*SiteHealth)(nil),            // 23: fanout.tree.v1.SiteHealth
-	(*Shadow)(nil),                // 24: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 25: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 26: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 27: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 28: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 29: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 30: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 31: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 32: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 33: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 34: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 35: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 36: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 37: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 38: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 39: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 40: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 41: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 42: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 43: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 44: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 45: fanout.tree.v1.RaftReply
-	nil,                           // 46: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 47: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 48: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 49: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 50: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 51: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 52: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 53: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 54: fanout.catalog.v1.ResyncProgress
-	(*v1.Ancestor)(nil),           // 55: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 56: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 57: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 58: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 59: fanout.catalog.v1.Access
-	(*v1.GroupSite)(nil),          // 60: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 61: fanout.catalog.v1.KeepRule
-	(*v1.Member)(nil),             // 62: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 63: fanout.catalog.v1.Change
+	(*PurgeReport)(nil),           // 24: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 25: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 26: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 27: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 28: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 29: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 30: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 31: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 32: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 33: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 34: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 35: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 36: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 37: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 38: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 39: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 40: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 41: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 42: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 43: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 44: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 45: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 46: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 47: fanout.tree.v1.RaftReply
+	nil,                           // 48: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 49: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 50: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 51: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 52: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 53: fanout.catalog.v1.Record
+	(*v1.Position)(nil),           // 54: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 55: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 56: fanout.catalog.v1.ResyncProgress
+	(*v1.Ancestor)(nil),           // 57: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 58: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 60: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 61: fanout.catalog.v1.Access
+	(*v1.GroupSite)(nil),          // 62: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 63: fanout.catalog.v1.KeepRule
+	(*v1.Member)(nil),             // 64: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 65: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	51, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	53, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
 	6,  // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	9,  // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	10, // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	21, // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	52, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	53, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	46, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	54, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	52, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	54, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	55, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	48, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	56, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	54, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	12, // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	13, // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	16, // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	17, // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	14, // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	52, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	55, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	54, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	57, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	14, // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
 	15, // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	51, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	56, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	52, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	53, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	52, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	57, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	58, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	53, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	58, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	54, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	55, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	54, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	59, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	60, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	18, // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	19, // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	59, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	61, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	2,  // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	57, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	27, // 31: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	59, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	29, // 31: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	20, // 32: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	57, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	59, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	22, // 34: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	23, // 35: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	27, // 36: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	31, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	52, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	47, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	57, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	53, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	60, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	58, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	57, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	53, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	61, // 46: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	57, // 47: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	26, // 48: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	26, // 49: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	57, // 50: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	57, // 51: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	57, // 52: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	57, // 53: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	53, // 54: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	57, // 55: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	29, // 56: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	25, // 57: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	57, // 58: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	24, // 59: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	57, // 60: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	57, // 61: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	57, // 62: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	29, // 63: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	30, // 64: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	28, // 65: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	57, // 66: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	62, // 67: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21, // 68: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	33, // 69: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	48, // 70: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	35, // 71: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15, // 72: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15, // 73: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18, // 74: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19, // 75: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	33, // 76: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,  // 77: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	63, // 78: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	38, // 79: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	51, // 80: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	49, // 81: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	50, // 82: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	42, // 83: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	39, // 84: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	43, // 85: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	62, // 86: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	40, // 87: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	44, // 88: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,  // 89: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	32, // 90: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	36, // 91: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,  // 92: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,  // 93: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	39, // 94: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,  // 95: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11, // 96: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	34, // 97: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	37, // 98: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,  // 99: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,  // 100: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	40, // 101: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,  // 102: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	96, // [96:103] is the sub-list for method output_type
-	89, // [89:96] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	29, // 36: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	33, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	54, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	49, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	59, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	55, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	62, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	60, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	59, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	55, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	63, // 46: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	59, // 47: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	28, // 48: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	28, // 49: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	59, // 50: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	59, // 51: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	59, // 52: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	59, // 53: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	55, // 54: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	59, // 55: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	31, // 56: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	27, // 57: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	59, // 58: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	26, // 59: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	59, // 60: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	24, // 61: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	25, // 62: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	31, // 63: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	59, // 64: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	59, // 65: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	31, // 66: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	32, // 67: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	30, // 68: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	59, // 69: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	64, // 70: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	21, // 71: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	35, // 72: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	50, // 73: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	37, // 74: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	15, // 75: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	15, // 76: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	18, // 77: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	19, // 78: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	35, // 79: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	2,  // 80: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	65, // 81: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	40, // 82: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	53, // 83: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	51, // 84: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	52, // 85: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	44, // 86: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	41, // 87: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	45, // 88: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	64, // 89: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	42, // 90: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	46, // 91: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,  // 92: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	34, // 93: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	38, // 94: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,  // 95: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,  // 96: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	41, // 97: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,  // 98: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11, // 99: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	36, // 100: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	39, // 101: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,  // 102: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,  // 103: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	42, // 104: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,  // 105: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	99, // [99:106] is the sub-list for method output_type
+	92, // [92:99] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -4863,7 +5015,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[16].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[41].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[43].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -4874,7 +5026,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   51,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,180 @@
+package catalog
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A purge is a tombstone that lists images which every site must remove. The usual fix for a leak is a push to the same
+// tag, and that replaces the tag's tombstone. So each image also gets a tombstone under the ref of its pin.
+
+// purgeAge is how long a purge stays in the catalog. Until then, sites also remove the image from a restored backup.
+const purgeAge = 365 * 24 * time.Hour
+
+// IsPurge reports whether a record orders the sites to remove images.
+func IsPurge(rec *catalogv1.Record) bool { return len(rec.GetLifecycle().GetPurged()) > 0 }
+
+// StillPurges reports whether a record is a purge that must not be pruned at a time.
+func StillPurges(rec *catalogv1.Record, now time.Time) bool {
+	return IsPurge(rec) && now.Sub(rec.GetPublishedAt().AsTime()) < purgeAge
+}
+
+// Purged reports whether an image must be gone from a repository: it was purged, and no other record has it.
+func (s *Snapshot) Purged(repository, digest string) bool { return s.purged(repository, digest) }
+
+func (s *state) purged(repository, digest string) bool {
+	pin, _ := s.get(PinRef(repository, digest))
+	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), func(rec *catalogv1.Record) bool {
+		return hasDigest(rec, digest)
+	})
+}
+
+// Having yields the records of all repositories that have one of some images for any group, ordered by ref.
+func (s *Snapshot) Having(digests []string) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		s.records.Scan(func(rec *catalogv1.Record) bool {
+			return !slices.ContainsFunc(digests, func(d string) bool { return hasDigest(rec, d) }) || yield(rec)
+		})
+	}
+}
+
+func (s *state) recordsOf(repository string) (list []*catalogv1.Record) {
+	s.records.Ascend(&catalogv1.Record{Repository: repository}, func(rec *catalogv1.Record) bool {
+		if rec.Repository == repository {
+			list = append(list, rec)
+		}
+		return rec.Repository == repository
+	})
+	return list
+}
+
+func hasDigest(rec *catalogv1.Record, digest string) bool {
+	return TagDigest(rec) == digest || slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
+		return l.Target.GetDigest() == digest
+	})
+}
+
+// purge makes a record a purge, and returns the refs that changed. held is nil for a pin without a record.
+func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor string) ([]Ref, *Refusal) {
+	ref := Ref{u.Repository, u.Tag}
+	e := m.edit(actor)
+	switch {
+	case m.level < LifecycleLevel:
+		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
+	case IsPurge(held):
+		return nil, refuse(ErrUnchanged, "%s is purged already", ref)
+	case held == nil:
+		if err := validateDescriptor(ref.String(), u.Target); err != nil {
+			return nil, err
+		}
+		if PinnedDigest(ref.Tag) != u.Target.Digest {
+			return nil, refuse(ErrInvalid, "%s is not the pin of %s", ref, u.Target.Digest)
+		}
+		e.records[ref] = newTombstone(ref, proto.CloneOf(u.Target))
+	case m.active(held) != nil:
+		return nil, underRollout(ref, m.active(held))
+	}
+	rec := e.record(ref)
+	images := e.purge(rec)
+	rec.RemovalTraceparent = u.Traceparent
+	for _, image := range images {
+		e.forget(ref.Repository, image.Descriptor.Digest)
+	}
+	return e.commit(ref), nil
+}
+
+func newTombstone(ref Ref, target *catalogv1.Descriptor) *catalogv1.Record {
+	return &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target, Deleted: true}
+}
+
+// Images returns what a purge of a record removes: its content, or the last target of a tombstone.
+func Images(rec *catalogv1.Record) []Target {
+	if Tombstone(rec) {
+		return []Target{{rec.Target, rec.Referrers}}
+	}
+	return Content(rec)
+}
+
+// purge makes a record the purge of its images, and returns them. A live pin of one of them stays: it keeps the image
+// until it is purged itself.
+func (e *edit) purge(rec *catalogv1.Record) []Target {
+	images := Images(rec)
+	e.delete(rec)
+	var digests []string
+	for _, image := range images {
+		digest := image.Descriptor.Digest
+		digests = append(digests, digest)
+		ref := PinRef(rec.Repository, digest)
+		if held := e.readRecord(ref); held == nil {
+			e.records[ref] = newTombstone(ref, image.Descriptor)
+		} else if !Tombstone(held) {
+			continue
+		}
+		pin := e.record(ref)
+		e.touched[ref] = true // the image may have been pushed again since an earlier purge
+		pin.Target, pin.Referrers = image.Descriptor, image.Referrers
+		pin.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
+	}
+	rec.Origin, rec.Traceparent = "", ""
+	rec.Lifecycle = &catalogv1.Lifecycle{Purged: sortedOnce(digests)}
+	return images
+}
+
+// forget removes the ways back to a purged image: conflicts that it lost, and rollbacks of the rollouts that replaced
+// it. If no record has the image then, the tags of its signatures and attestations are purged too.
+func (e *edit) forget(repository, digest string) {
+	var signatures []Ref
+	kept := false
+	for _, held := range e.m.recordsOf(repository) {
+		ref := RefOf(held)
+		for _, c := range slices.Collect(e.m.conflictsOf(ref)) {
+			if c.Target.Digest == digest {
+				e.m.conflicts.Delete(c)
+			}
+		}
+		if rec := e.readRecord(ref); hasDigest(rec, digest) && promotedOver(rec, digest) {
+			e.settleAll(e.record(ref))
+		}
+		kept = kept || hasDigest(e.readRecord(ref), digest)
+		if SignedDigest(ref.Tag) == digest && !IsPurge(held) && e.m.active(held) == nil {
+			signatures = append(signatures, ref)
+		}
+	}
+	for _, ref := range signatures {
+		if !kept {
+			e.purge(e.record(ref))
+		}
+	}
+}
+
+// promotedOver reports whether the last rollout of a record has brought another image.
+func promotedOver(rec *catalogv1.Record, digest string) bool {
+	for _, l := range slices.Backward(rec.Releases) {
+		if l.Rollout != "" {
+			return l.Target.GetDigest() != digest
+		}
+	}
+	return false
+}
+
+// checkNotPurged refuses to give a ref a purged image that no registry of headquarters shows under it. Only a new push
+// brings such an image back.
+func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
+	if held, _ := m.get(ref); m.level >= LifecycleLevel && (Purges(held, digest) || m.purged(ref.Repository, digest)) {
+		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
+	}
+	return nil
+}
+
+// endPurge removes the purge from a record that is no tombstone any more.
+func endPurge(rec *catalogv1.Record) {
+	if IsPurge(rec) {
+		rec.Lifecycle = proto.CloneOf(rec.Lifecycle)
+		rec.Lifecycle.Purged = nil
+	}
+}
