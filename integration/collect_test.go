@@ -3,11 +3,11 @@ package integration
 import (
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"golang.org/x/time/rate"
 )
 
@@ -73,7 +73,7 @@ func TestEmbeddedRegistryCollects(t *testing.T) {
 		return nil
 	})
 	// Release the hold, as happens when its time is over.
-	if err := remote.Delete(reference(t, hq, "app/web:"+held[0])); err != nil {
+	if err := os.RemoveAll(held[0]); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the disk shrinks", func() error {

@@ -3,7 +3,7 @@ package integration
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -11,14 +11,22 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
-// holds returns the hold tags of a repository in a site's registry.
-func holds(t testing.TB, s *site, repo string) []string {
+// holds returns the directories of the holds in a site's embedded registry, which lists none of them: those in a
+// repository, and all private ones.
+func holds(t testing.TB, s *site, repo string) (dirs []string) {
 	t.Helper()
-	tags, err := remote.List(repository(t, s, repo))
-	if err != nil {
-		return nil // a repository without tags is not found
+	root := filepath.Join(s.dir, "registry")
+	if _, data, shared := strings.Cut(s.keys, "data: "); shared {
+		root = strings.Split(data, `"`)[1]
 	}
-	return slices.DeleteFunc(tags, func(tag string) bool { return !strings.HasPrefix(tag, "fanout-hold.") })
+	for _, pattern := range []string{repo + "/_manifests/tags/fanout-hold.*", "fanout/held/_manifests/tags/*"} {
+		found, err := filepath.Glob(filepath.Join(root, "data/docker/registry/v2/repositories", pattern))
+		if err != nil {
+			t.Fatal(err)
+		}
+		dirs = append(dirs, found...)
+	}
+	return dirs
 }
 
 // document runs fanoutctl with -o json, which must succeed, and decodes its output.

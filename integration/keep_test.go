@@ -115,7 +115,7 @@ func TestKeepTheNewest(t *testing.T) {
 	}
 	shows(t, gd, cosign(1), digests[cosign(1)])
 	shows(t, gd, "app/web:local", other)
-	if tags, err := remote.List(repository(t, sz, "app/web")); err != nil || len(tags) != 8+len(holds(t, sz, "app/web")) {
+	if tags, err := remote.List(repository(t, sz, "app/web")); err != nil || len(tags) != 8 {
 		t.Errorf("the city shows %v, %v", tags, err) // v1 to v5 and three signatures
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -131,8 +132,10 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) error {
 		TLS: access.TLS, Auth: access.Auth, Env: a.env, Logger: a.Logger,
 		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.desired.Platforms,
 		Keep: collection.Keep, Forget: a.Store.ForgetAll, // the store has the registry's names
-		Collected: func(c registry.Collection, err error) { count(a.Events, c, err) },
-		Notify:    func(ctx context.Context, body []byte) error { return a.hooked(ctx, registry.ParseDistribution, body) },
+		Private:      a.Names.Rules.Name(registry.HeldRepository),
+		KeepPrevious: func() time.Duration { return a.desired.Catalog().HoldTime() },
+		Collected:    func(c registry.Collection, err error) { count(a.Events, c, err) },
+		Notify:       func(ctx context.Context, body []byte) error { return a.hooked(ctx, registry.ParseDistribution, body) },
 	})
 	return err
 }

@@ -38,6 +38,12 @@ type EmbeddedConfig struct {
 	// Keep, if set, returns the digests that must stay in a repository in addition to those of its tags. A
 	// collection calls it once per repository. If it fails, the collection ends, and is repeated soon.
 	Keep func(repo string) (map[string]bool, error)
+	// KeepPrevious, if set, returns how long an image stays after a tag has moved away from it. That ends if the
+	// tag or the image is deleted. A collection calls it after Keep.
+	KeepPrevious func() time.Duration
+	// Private, if set, is a repository that only clients of Embedded.Client can see and use. Other clients then
+	// also don't see hold tags in the lists of other repositories.
+	Private string
 	// Forget, if set, is called before content of a repository is removed. If it fails, the collection ends.
 	Forget func(repo string, digests ...string) error
 	// Collected, if set, is called with the result of each collection.
@@ -97,6 +103,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener,
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
+		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private,
 		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
 	}
 	if cfg.Auth != nil {
@@ -119,10 +126,11 @@ func (e *Embedded) Addr() net.Addr { return e.r.Addr() }
 func (e *Embedded) URL() string { return e.r.URL() }
 
 // Client returns a client in this process, which may do everything without a login. It ignores the URL and the
-// Env of cfg, and the Transport too unless the registry is open to everybody.
+// Env of cfg, and the Transport too unless the registry is open to everybody. A client that uses its own
+// Transport does not see holds.
 func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL, cfg.Env = e.URL(), e.env
-	if e.r.Open() {
+	if e.r.Open() && cfg.Transport != nil {
 		return New(cfg)
 	}
 	_, addr, _ := strings.Cut(cfg.URL, "://")

@@ -44,7 +44,9 @@ type collector struct {
 	grace  time.Duration
 	keep   func(repo string) (map[string]bool, error)
 	forget func(repo string, digests ...string) error
-	step   func(op string) error // set by tests to stop it at a step
+	// previous returns how long a manifest stays after a tag has moved away from it. It may be nil.
+	previous func() time.Duration
+	step     func(op string) error // set by tests to stop it at a step
 }
 
 const (

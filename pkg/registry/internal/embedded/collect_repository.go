@@ -44,6 +44,11 @@ func (c *collector) collectRepository(ctx context.Context, repo string,
 			return sum, fmt.Errorf("%w: %w", errKeep, err)
 		}
 	}
+	if c.previous != nil {
+		if err := v.keepPrevious(time.Now().Add(-c.previous())); err != nil {
+			return sum, err
+		}
+	}
 	weak, err := v.mark(needed, cutoff)
 	if err != nil {
 		return sum, err
@@ -247,7 +252,7 @@ func (v *repositoryView) forget(digests []string) error {
 // forgetHistory removes a tag's history of manifests that no longer exist.
 func (v *repositoryView) forgetHistory(cutoff time.Time) error {
 	for _, t := range v.tags {
-		index := filepath.Join(v.c.tagPath(v.repo, t.name), "index")
+		index := v.c.historyPath(v.repo, t.name)
 		list, err := entries(index, linkFile)
 		if err != nil {
 			return ignoreGone(err)

@@ -43,6 +43,8 @@ type Config struct {
 	Keep           func(repo string) (map[string]bool, error)
 	Forget         func(repo string, digests ...string) error
 	Collected      func(Collection, error)
+	KeepPrevious   func() time.Duration
+	Private        string
 	// LeftOut returns the digests in an index that a repository need not have. It may be nil.
 	LeftOut func(index []byte) map[string]bool
 	TLS     *tls.Config
@@ -87,7 +89,7 @@ func New(cfg Config) (*Registry, error) {
 	}
 	e.garbage = &collector{
 		usage: newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
-		dir:   cfg.Dir, grace: cfg.Grace, keep: cfg.Keep, forget: cfg.Forget,
+		dir:   cfg.Dir, grace: cfg.Grace, keep: cfg.Keep, forget: cfg.Forget, previous: cfg.KeepPrevious,
 	}
 	if cfg.LeftOut != nil {
 		e.garbage.usage.leftOut = cfg.LeftOut
@@ -185,7 +187,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
-	handler := e.garbage.guard(hooks.watch(app))
+	handler := private(e.cfg.Private).guard(e.garbage.guard(hooks.watch(app)))
 	if e.gate != nil {
 		handler = e.gate.wrap(handler)
 	}
@@ -261,6 +263,9 @@ func (e *Registry) newApp(ctx context.Context) (app *handlers.App, err error) {
 			"maintenance": {"uploadpurging": map[any]any{
 				"enabled": true, "age": "48h", "interval": "6h", "dryrun": false,
 			}},
+		},
+		Middleware: map[string][]configuration.Middleware{
+			"storage": {{Name: hidingName, Options: configuration.Parameters{hidingName: private(e.cfg.Private)}}},
 		},
 	}
 	conf.HTTP.Secret = e.secret

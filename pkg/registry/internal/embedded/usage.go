@@ -150,7 +150,7 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 	if err != nil {
 		return err
 	}
-	return u.renewManifest(repo, shown)
+	return errors.Join(u.renewManifest(repo, shown), u.noteShown(repo, tag, shown))
 }
 
 // renewNamed renews a manifest that is being put, and everything that it names.

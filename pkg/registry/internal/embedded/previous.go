@@ -1,0 +1,46 @@
+package embedded
+
+import (
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+)
+
+// The directory of a tag has a link for each manifest that the tag has shown. The time of that link is set when the
+// tag moves away. So the time survives the process, applies to every registry that serves the same storage, and is
+// removed with the tag.
+
+func (u *usage) historyPath(repo, tag string) string {
+	return filepath.Join(u.tagPath(repo, tag), "index")
+}
+
+// noteShown records that a tag has shown a manifest until now.
+func (u *usage) noteShown(repo, tag, digest string) error {
+	link := filepath.Join(u.historyPath(repo, tag), digestPath(digest), linkFile)
+	return ignoreGone(os.Chtimes(link, time.Time{}, time.Now()))
+}
+
+// keepPrevious marks the manifests that tags have shown since a time, unless they were deleted. Earlier lists of
+// referrers are no images.
+func (v *repositoryView) keepPrevious(since time.Time) error {
+	for _, t := range v.tags {
+		if _, fallback := oci.IsFallbackTag(t.name); fallback {
+			continue
+		}
+		shown, err := entries(v.c.historyPath(v.repo, t.name), linkFile)
+		if ignoreGone(err) != nil {
+			return err
+		}
+		for _, e := range shown {
+			if _, there := v.revisions[e.digest]; !there || !e.there || e.used.Before(since) {
+				continue
+			}
+			if err := v.keep(e.digest); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,76 @@
+package embedded
+
+import (
+	"context"
+	"net/http"
+	"path"
+	"strings"
+
+	"github.com/distribution/distribution/v3/registry/api/errcode"
+	"github.com/distribution/distribution/v3/registry/storage/driver"
+	middleware "github.com/distribution/distribution/v3/registry/storage/driver/middleware"
+
+	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+)
+
+// Holds are private to clients in this process. Other clients can't use the private repository, and their lists
+// have neither that nor hold tags.
+
+// private is the name of the private repository. Those below it are private too. Empty: nothing is hidden.
+type private string
+
+// has reports whether a path begins with the private repository. Some file systems ignore case.
+func (p private) has(name string) bool {
+	return p != "" && strings.HasPrefix(strings.ToLower(name)+"/", string(p)+"/")
+}
+
+// guard keeps clients outside this process from the private repository.
+func (p private) guard(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch outside := !isOwn(r.Context()); {
+		case outside && p.has(strings.TrimPrefix(r.URL.Path, "/v2/")):
+			refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
+			if isPush(r) {
+				refusal = errcode.ErrorCodeDenied.WithMessage("fanout reserves this repository; use another name")
+			}
+			w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
+			_ = errcode.ServeJSON(w, refusal)
+			return
+		case outside && r.Method == http.MethodPost && p.has(r.FormValue("from")):
+			r.Form.Del("from") // an upload begins, as for any blob that can't be mounted
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// hidingName is the name of hiding among the storage middleware of the distribution registry.
+const hidingName = "fanout-private"
+
+func init() {
+	// It fails only if the name is taken.
+	_ = middleware.Register(hidingName, func(_ context.Context, d driver.StorageDriver,
+		options map[string]any) (driver.StorageDriver, error) {
+		p, _ := options[hidingName].(private)
+		return hiding{d, p}, nil
+	})
+}
+
+// hiding is a storage whose lists leave holds out. Since this happens before a list is cut into pages, the pages are
+// full.
+type hiding struct {
+	driver.StorageDriver
+	private private
+}
+
+// Walk implements driver.StorageDriver. The registry uses it to list repositories and tags.
+func (h hiding) Walk(ctx context.Context, root string, f driver.WalkFn, options ...func(*driver.WalkOptions)) error {
+	return h.StorageDriver.Walk(ctx, root, func(fi driver.FileInfo) error {
+		name := strings.TrimPrefix(fi.Path(), "/docker/registry/v2/repositories/")
+		dir, tag := path.Split(name)
+		hold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
+		if h.private != "" && !isOwn(ctx) && (hold || h.private.has(name)) {
+			return driver.ErrSkipDir
+		}
+		return f(fi)
+	}, options...)
+}
