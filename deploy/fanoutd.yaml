@@ -37,6 +37,9 @@ tls:                                         # "fanoutctl ca issue" writes these
   ca: /etc/fanout/ca.crt
   trustDomain: example.com
 
+holds:
+  staged: private                            # a release can't be pulled here before its wave
+
 # The web page, metrics and webhooks are at 127.0.0.1:7402. For webhooks from containers or other machines:
 #http: {listen: "0.0.0.0:7402"}
 #webhook: {url: "http://hq-a.example.com:7402/hooks/harbor", secretFile: /etc/fanout/webhook-secret}

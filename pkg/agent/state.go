@@ -112,6 +112,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	}
 	a.registry = &local.Registry{
 		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
+		Tenant: a.Names.Tenant,
 	}
 	return address, err
 }

@@ -48,8 +48,10 @@ func Purges(rec *catalogv1.Record, digest string) bool {
 }
 
 // HoldTime returns how long this group holds content for an undo or a rollback.
-func (s *Snapshot) HoldTime() time.Duration {
-	if d := s.settings.GetHoldTime(); d != nil {
+func (s *Snapshot) HoldTime() time.Duration { return s.holdTime() }
+
+func (s *state) holdTime() time.Duration {
+	if d := s.settings.GetHoldTime(); d != nil && s.groupLevel >= LifecycleLevel {
 		return d.AsDuration()
 	}
 	return DefaultHoldTime

@@ -68,8 +68,8 @@ func (s *state) whyFinal(r *catalogv1.Rollout) string {
 			"before" + listed(before)
 	case !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }):
 		return "it released nothing"
-	case !s.clock.Before(r.Ended.AsTime().Add(SettleAfter)):
-		return fmt.Sprintf("it ended more than %v ago%s", SettleAfter, instead)
+	case !s.clock.Before(r.Ended.AsTime().Add(s.holdTime())):
+		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), instead)
 	}
 	return "more releases or a push have followed, or it is one of more than " + fmt.Sprint(maxEnded) +
 		" that ended" + instead

@@ -10,7 +10,8 @@ import (
 // Sites keep the content of every layer, so a stack must stay small. An ended rollout therefore settles: it can no
 // longer be rolled back, and its layers are folded. The first half of this file says when, the second half how.
 
-// SettleAfter is how long after its end a rollout can be rolled back, unless its refs change before.
+// SettleAfter is how long after its end a rollout can be rolled back, unless its refs change before, or
+// the settings have another time: see Snapshot.HoldTime.
 const SettleAfter = 7 * 24 * time.Hour
 
 // maxUnder is how many layers below a new one can still be rolled back.
@@ -19,7 +20,12 @@ const maxUnder = 2
 // SettleDue reports whether a rollout ended so long before a time that it can no longer be rolled back. See also
 // Snapshot.SettleDue.
 func SettleDue(r *catalogv1.Rollout, now time.Time) bool {
-	return Ended(r) && !r.GetSettled() && !now.Before(r.GetEnded().AsTime().Add(SettleAfter))
+	return endedBefore(r, now.Add(-SettleAfter))
+}
+
+// endedBefore reports whether a rollout that has not settled ended at a time or earlier.
+func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
+	return Ended(r) && !r.GetSettled() && !t.Before(r.GetEnded().AsTime())
 }
 
 // SettleDue reports whether a rollout can no longer be rolled back at a time. The next observation of any rollout
@@ -33,7 +39,8 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 		}
 		return nil
 	}
-	return SettleDue(r, now) && !anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !SettleDue(by, now) })
+	due := now.Add(-s.holdTime())
+	return endedBefore(r, due) && !anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !endedBefore(by, due) })
 }
 
 // settleOld settles the rollouts that ended long ago, and reports whether there were any.

@@ -22,6 +22,8 @@ const (
 	DefaultSweep = 5 * time.Minute
 	// DefaultScrub is the time in which all blobs of the catalog are checked once.
 	DefaultScrub = 168 * time.Hour
+	// defaultHold is how long content is held.
+	defaultHold = 168 * time.Hour
 	// DefaultCopies is how many registries at headquarters must store a published image.
 	DefaultCopies = 2
 	// DefaultSpool is the size limit of the spool in bytes.
@@ -57,6 +59,7 @@ type Config struct {
 	Sweep     Interval          `yaml:"sweep"`
 	Scrub     Interval          `yaml:"scrub"`
 	Drift     Drift             `yaml:"drift"`
+	Holds     Holds             `yaml:"holds"`
 	Limits    Limits            `yaml:"limits"`
 	TLS       TLS               `yaml:"tls"`
 	OIDC      OIDC              `yaml:"oidc"`
@@ -181,6 +184,14 @@ type Drift struct {
 	Deleted string `yaml:"deleted"`
 }
 
+// Holds are the settings for content that is kept for an undo, a rollback or a later wave.
+type Holds struct {
+	// Duration is how long a deletion can be undone, and at headquarters how long a rollout can be rolled back.
+	Duration time.Duration `yaml:"duration"`
+	// Staged is "pullable" if content that waits for its wave can be pulled by digest, or else "private".
+	Staged string `yaml:"staged"`
+}
+
 // Limits limit the resources of the agent.
 type Limits struct {
 	Download Rate `yaml:"download"`
@@ -292,6 +303,7 @@ func defaults() Config {
 		Sweep:     Interval{DefaultSweep},
 		Scrub:     Interval{DefaultScrub},
 		Drift:     Drift{Changed: "repair", Deleted: "repair"},
+		Holds:     Holds{Duration: defaultHold, Staged: "pullable"},
 		Trust:     Trust{Records: "verify"},
 		Limits:    Limits{Spool: DefaultSpool},
 		Authority: Authority{Lifetime: DefaultCertificate},

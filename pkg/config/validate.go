@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/bmatcuk/doublestar/v4"
 	"go.yaml.in/yaml/v3"
@@ -325,6 +326,10 @@ func (c *Config) validatePolicy(v *validator) {
 	oneOf("publish.deletes", c.Publish.Deletes, "ignore", "propagate")
 	oneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")
 	oneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
+	oneOf("holds.staged", c.Holds.Staged, "pullable", "private")
+	if d := c.Holds.Duration; d < time.Minute || d > 365*24*time.Hour {
+		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
+	}
 	patterns := func(path string, list []string) {
 		if len(list) > maxPatterns {
 			v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)

@@ -284,7 +284,7 @@ func (s *Site) registry() []entry {
 	return out
 }
 
-// settings returns the keys on which all members of the group must agree.
+// settings returns the keys on which all members of the group must agree, and how content is held.
 func (s *Site) settings() (out []entry) {
 	in := s.Settings
 	if len(in.GetLabels()) > 0 {
@@ -307,7 +307,11 @@ func (s *Site) settings() (out []entry) {
 	if d := in.GetDrift(); d != nil {
 		out = append(out, entry{"drift", []entry{{"changed", d.GetChanged()}, {"deleted", d.GetDeleted()}}})
 	}
-	return slices.Clip(out)
+	holds := []entry{{"staged", "private"}}
+	if d := in.GetHoldTime(); d != nil {
+		holds = append(holds, entry{"duration", d.AsDuration().String()})
+	}
+	return append(out, entry{"holds", holds})
 }
 
 // mapping returns the keys as YAML, in their order.

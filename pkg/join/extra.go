@@ -108,7 +108,7 @@ func (s *Site) addExtra(node *yaml.Node) error {
 				return err
 			}
 			complete(value, have, true)
-		case "authority", "trust": // what was created here
+		case "authority", "trust", "holds": // what was created or chosen here
 			complete(value, have, false)
 		}
 		set(node, key, value)

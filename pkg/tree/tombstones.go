@@ -37,6 +37,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
 	}
 	passed := l.passed(snap)
 	last, needless := uint64(0), passed
+	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
 	for rec := range snap.Since(0) {
 		if rec.Revision > snap.Position().GetRevision() {
 			break
@@ -45,7 +46,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
 			continue
 		}
 		age := now.Sub(rec.GetPublishedAt().AsTime())
-		if age < l.n.cfg.Timeouts.Tombstone || rec.Revision > passed && age < tombstoneYear {
+		if age < least || rec.Revision > passed && age < tombstoneYear {
 			needless = min(needless, rec.Revision-1)
 			break
 		}

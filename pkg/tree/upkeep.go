@@ -129,7 +129,7 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
 		}
 	}
-	if s := n.cfg.Settings; s != nil && !proto.Equal(snap.Settings(), s) {
+	if s := settingsAt(n.cfg.Settings, snap.Level()); s != nil && !proto.Equal(snap.Settings(), s) {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_SetSettings{SetSettings: &catalogv1.SetSettings{Settings: s}}})
 	}
@@ -145,4 +145,14 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 
 func setGroup(g *catalogv1.Group) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroup{SetGroup: &catalogv1.SetGroup{Group: g}}}
+}
+
+// settingsAt returns settings without the fields that a feature level does not have.
+func settingsAt(s *catalogv1.GroupSettings, level uint32) *catalogv1.GroupSettings {
+	if s == nil || level >= catalog.LifecycleLevel {
+		return s
+	}
+	s = proto.CloneOf(s)
+	s.HoldTime = nil
+	return s
 }

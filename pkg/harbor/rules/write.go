@@ -46,6 +46,8 @@ func (s *settings) text() []byte {
 		line("  changed: %s", s.changed)
 		line("  deleted: %s", s.deleted)
 	}
+	line("holds: # an agent that is older than this fanoutctl may not know these keys")
+	line("  staged: private # a release can't be pulled before its wave")
 	if s.speed > 0 {
 		line("limits:")
 		line("  download: %s # for the whole site; in Harbor it was for each transfer", rate(s.speed))

@@ -77,6 +77,16 @@ func (r *Registry) Holds() (map[string]bool, error) {
 	return holds, err
 }
 
+// ReleaseHold removes the hold of a digest, wherever it is. It is no error if there is none. It also works in shadow
+// mode: what Harbor has again, it would copy to other registries.
+func (r *Registry) ReleaseHold(ctx context.Context, repo, digest string) error {
+	err := r.DeleteTag(registry.ForCleanup(ctx), r.Tenant(repo), HoldTag(digest))
+	if err != nil && !errors.Is(err, registry.ErrNotFound) {
+		return err
+	}
+	return r.ForgetHold(repo, digest)
+}
+
 // ForgetHold stores that the registry no longer has a hold.
 func (r *Registry) ForgetHold(repo, digest string) error {
 	return r.Store.PutValue(holdKeys+repo+"@"+digest, nil)

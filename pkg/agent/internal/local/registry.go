@@ -21,6 +21,8 @@ type Registry struct {
 	Store        naming.Store
 	// Stored returns what this site did last with a ref.
 	Stored func(catalog.Ref) (refs.Stored, error)
+	// Tenant returns the repository that has the name of the given one in the registry now.
+	Tenant func(repo string) string
 	Logger *slog.Logger
 
 	// TagTime is how long the registry takes for one tag.

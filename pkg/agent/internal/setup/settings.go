@@ -5,10 +5,12 @@ import (
 	"reflect"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -35,6 +37,8 @@ func DifferentSetting(cfg *config.Config, v *desired.View) string {
 		return "publish"
 	case !proto.Equal(in.GetDrift(), own.GetDrift()):
 		return "drift"
+	case v.Catalog().Level() >= catalog.LifecycleLevel && !proto.Equal(in.GetHoldTime(), own.GetHoldTime()):
+		return "holds.duration"
 	case v.SharesDifferently():
 		return "registry.names or subscribe.platforms, though they share a storage"
 	}
@@ -50,6 +54,9 @@ func settings(c *config.Config) *catalogv1.GroupSettings {
 		},
 		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
 		Siblings: c.Fabric.Siblings,
+	}
+	if d := c.Holds.Duration; d > 0 && d != catalog.DefaultHoldTime {
+		s.HoldTime = durationpb.New(d)
 	}
 	if c.Headquarters() {
 		s.Publish = &catalogv1.PublishSettings{

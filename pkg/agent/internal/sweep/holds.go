@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -52,12 +51,10 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 			continue
 		}
 		repo, digest, _ := strings.Cut(key, "@")
-		// Also in shadow mode: what Harbor has again, it would copy to other registries.
-		err = s.Registry.DeleteTag(registry.ForCleanup(ctx), s.Names.Tenant(repo), local.HoldTag(digest))
+		err = s.Registry.ReleaseHold(ctx, repo, digest)
 		switch {
-		case err == nil, errors.Is(err, registry.ErrNotFound):
+		case err == nil:
 			s.forgetAhead(snap, repo, digest)
-			err = s.Registry.ForgetHold(repo, digest)
 		case errors.Is(err, registry.ErrUnsupported):
 			continue // the tag stays for good in such a registry, and does no harm
 		case errors.Is(err, registry.ErrImmutable):

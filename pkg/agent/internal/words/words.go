@@ -21,8 +21,13 @@ func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) 
 // Bytes returns a size, such as "3.0 GiB".
 func Bytes(n int64) string { return phrase.Bytes(n) }
 
-// Days returns a duration of whole days, such as "7 days".
-func Days(d time.Duration) string { return Count(int64(d/(24*time.Hour)), "day") }
+// Days returns a duration in days, such as "7 days", if these are whole.
+func Days(d time.Duration) string {
+	if d%(24*time.Hour) != 0 {
+		return d.String()
+	}
+	return Count(int64(d/(24*time.Hour)), "day")
+}
 
 // FirstLine returns the first line of a text.
 func FirstLine(text string) string {

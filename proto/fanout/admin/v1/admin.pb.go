@@ -7664,7 +7664,9 @@ type Need struct {
 	Largest int64 `protobuf:"varint,3,opt,name=largest,proto3" json:"largest,omitempty"`
 	// counted is the number of bytes that may count against the quota of the repository's project. It includes
 	// content that is only mounted from another repository.
-	Counted       int64 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
+	Counted int64 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
+	// digest is that of the image. If the site holds it outside of the repository, it counts when it is mounted.
+	Digest        string `protobuf:"bytes,5,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7725,6 +7727,13 @@ func (x *Need) GetCounted() int64 {
 		return x.Counted
 	}
 	return 0
+}
+
+func (x *Need) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
 }
 
 // ReadyResponse describes whether a site can receive the content.
@@ -10498,14 +10507,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	" \x01(\x01R\fmixedSeconds\"O\n" +
 	"\fReadyRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12+\n" +
-	"\x05needs\x18\x02 \x03(\v2\x15.fanout.admin.v1.NeedR\x05needs\"p\n" +
+	"\x05needs\x18\x02 \x03(\v2\x15.fanout.admin.v1.NeedR\x05needs\"\x88\x01\n" +
 	"\x04Need\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x18\n" +
 	"\alargest\x18\x03 \x01(\x03R\alargest\x12\x18\n" +
-	"\acounted\x18\x04 \x01(\x03R\acounted\"\xa2\x01\n" +
+	"\acounted\x18\x04 \x01(\x03R\acounted\x12\x16\n" +
+	"\x06digest\x18\x05 \x01(\tR\x06digest\"\xa2\x01\n" +
 	"\rReadyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12.\n" +
