@@ -81,7 +81,7 @@ func testOtherKinds(t *testing.T) {
 			t.Errorf("%s: %v\nwant %s", c.name, c.err, c.want)
 		}
 	}
-	if err := where("team/app@sha256:" + strings.Repeat("0", 64)); status.Code(err) != codes.InvalidArgument || !strings.HasSuffix(err.Error(), "has a digest; give REPOSITORY:TAG") {
+	if err := where("team/app@sha256:" + strings.Repeat("0", 64)); status.Code(err) != codes.NotFound || !strings.Contains(err.Error(), "is not pinned, and no tag has it; to keep it") {
 		t.Errorf("of a digest: %v", err)
 	}
 }

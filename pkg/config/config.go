@@ -159,6 +159,7 @@ type Publish struct {
 	Deletes      string   `yaml:"deletes"`
 	DeleteLimit  int      `yaml:"deleteLimit"`
 	Copies       int      `yaml:"copies"`
+	Digests      []string `yaml:"digests"`
 }
 
 // Subscribe selects what the group receives. Keep is how many of the newest tags of each repository its

@@ -345,6 +345,11 @@ func (c *Config) validatePolicy(v *validator) {
 	}
 	patterns("publish.repositories", c.Publish.Repositories)
 	patterns("publish.exclude", c.Publish.Exclude)
+	for i, p := range c.Publish.Digests {
+		if err := pattern.Repositories.Check(p); err != nil {
+			v.failItem("publish.digests", i, "%v", err)
+		}
+	}
 	patterns("subscribe.repositories", c.Subscribe.Repositories)
 	patterns("subscribe.exclude", c.Subscribe.Exclude)
 	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {

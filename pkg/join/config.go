@@ -298,6 +298,9 @@ func (s *Site) settings() (out []entry) {
 		if n := p.GetDeleteLimit(); n > 0 {
 			keys = append(keys, entry{"deleteLimit", n})
 		}
+		if len(p.GetDigests()) > 0 {
+			keys = append(keys, list("digests", p.GetDigests()))
+		}
 		out = append(out, entry{"publish", keys})
 	}
 	if sub := in.GetSubscribe(); sub != nil {

@@ -141,7 +141,10 @@ func (n meaning) ref(text string) (string, error) {
 		return "", err
 	}
 	tag, digest := p.Tag, p.Digest
-	if digest != "" && n.use != enters && registry.ValidDigest(digest) {
+	if n.use == enters && repository != "" && registry.ValidDigest(digest) {
+		return catalog.PinRef(repository, digest).String(), nil
+	}
+	if n.use != enters && registry.ValidDigest(digest) {
 		if repository, tag, err = n.withDigest(repository, tag, digest); err != nil {
 			return "", err
 		}
@@ -229,7 +232,8 @@ func (n meaning) rules() (out []*rename.Map) {
 	return out
 }
 
-// withDigest returns the tag that shows a digest. Repository and tag may be empty.
+// withDigest returns the tag that a digest stands for. Repository and tag may be empty. A pin comes before other tags,
+// except in a promotion: that would then move no tag that clusters use.
 func (n meaning) withDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
@@ -247,15 +251,27 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	if repository != "" {
 		records = n.snap.Repository(repository)
 	}
-	var found []string
+	var found, pins []string
 	for rec := range records {
 		_, signature := registry.IsCosignTag(rec.GetTag())
-		if !signature && (catalog.TagDigest(rec) == digest || n.use == promotes && remembers(rec, digest)) {
+		switch {
+		case catalog.PinnedDigest(rec.GetTag()) == digest:
+			// A pin that has ended counts for changes, so that a second unpublish does not delete a tag.
+			if !catalog.Tombstone(rec) || n.use == changes {
+				pins = append(pins, catalog.RefOf(rec).String())
+			}
+		case !signature && (catalog.TagDigest(rec) == digest || n.use == promotes && remembers(rec, digest)):
 			found = append(found, catalog.RefOf(rec).String())
 		}
 	}
+	if len(pins) > 0 && (n.use != promotes || len(found) == 0) {
+		found = pins
+	}
 	switch len(found) {
 	case 0:
+		if repository != "" && n.use != promotes {
+			return repository, catalog.PinRef(repository, digest).Tag, nil // the call explains that it is not pinned
+		}
 		return "", "", status.Errorf(codes.NotFound, "no tag of %s has the digest %s now; 'fanoutctl images' lists them",
 			cmp.Or(repository, "the catalog"), digests.Short(digest))
 	case 1:
@@ -278,7 +294,7 @@ func (n meaning) tagged(text string) string {
 		return text
 	}
 	for _, rec := range Newest(n.snap.Repository(text)) {
-		if _, signature := registry.IsCosignTag(rec.GetTag()); !signature && !rec.GetDeleted() {
+		if IsRelease(rec.GetTag()) && !rec.GetDeleted() {
 			return catalog.RefOf(rec).String()
 		}
 	}
@@ -302,8 +318,7 @@ func (n meaning) lacked(text, at string) string {
 		group, _ = n.group(at) // site returns the error
 	}
 	list := slices.DeleteFunc(Newest(n.snap.Repository(text)), func(rec *catalogv1.Record) bool {
-		_, signature := registry.IsCosignTag(rec.GetTag())
-		return signature || rec.GetDeleted()
+		return !IsRelease(rec.GetTag()) || rec.GetDeleted()
 	})
 	for part := range slices.Chunk(list, countBatch) {
 		refs := make([]catalog.Ref, len(part))

@@ -1,6 +1,8 @@
 package overview
 
 import (
+	"strings"
+
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -10,8 +12,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// ParseRef parses a ref that a user named.
+// ParseRef parses a ref that a user named. REPOSITORY@DIGEST is the ref of a pin.
 func ParseRef(s string) (catalog.Ref, error) {
+	if repo, digest, _ := strings.Cut(s, "@"); registry.ValidRepository(repo) && registry.ValidDigest(digest) {
+		return catalog.PinRef(repo, digest), nil
+	}
 	repo, tag, err := registry.ParseRef(s)
 	if err != nil {
 		return catalog.Ref{}, status.Error(codes.InvalidArgument, err.Error())
@@ -22,6 +27,9 @@ func ParseRef(s string) (catalog.Ref, error) {
 // Named returns the record of a ref that a user named.
 func (o *Overview) Named(ref catalog.Ref) (*catalogv1.Record, error) {
 	rec, ok := o.Node.Catalog().Get(ref)
+	if !ok && catalog.PinnedDigest(ref.Tag) != "" {
+		return nil, o.notPinned(ref)
+	}
 	if !ok {
 		return nil, status.Errorf(codes.NotFound, "%s is not in the catalog; 'fanoutctl images' lists what is%s",
 			ref, HostHint(ref))

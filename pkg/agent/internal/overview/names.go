@@ -64,11 +64,10 @@ func groupsNamed(view tree.HealthView, text string) []string {
 
 // FindRef returns the ref of the catalog that a name stands for.
 func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
-	repository, tag, err := registry.ParseRef(name)
+	ref, err := ParseRef(name)
 	if err != nil {
 		return catalog.Ref{}, false
 	}
-	ref := catalog.Ref{Repository: repository, Tag: tag}
 	_, ok := o.Node.Catalog().Get(ref)
 	return ref, ok
 }
@@ -146,6 +145,9 @@ func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 
 // unknownRef is UnknownRef with the answers of shownAtHeadquarters.
 func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[string]trust.Receipt) error {
+	if catalog.PinnedDigest(ref.Tag) != "" {
+		return o.notPinned(ref)
+	}
 	if ref.Tag == "latest" { // the default, if the name has no tag
 		name := ref.Repository
 		if h := FindSite(view, name); h != nil {

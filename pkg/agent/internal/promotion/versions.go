@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -142,7 +141,7 @@ func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *admi
 // newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
 func newestTag(tags []*catalogv1.Record, group string) shown {
 	for _, rec := range tags {
-		if _, signature := registry.IsCosignTag(rec.GetTag()); signature {
+		if !overview.IsRelease(rec.GetTag()) {
 			continue
 		}
 		if digest := catalog.ShownBy(rec, group); digest != "" && !onlyPushed(rec, group) {

@@ -62,6 +62,7 @@ func settings(c *config.Config) *catalogv1.GroupSettings {
 		s.Publish = &catalogv1.PublishSettings{
 			Repositories: c.Publish.Repositories, Exclude: c.Publish.Exclude, Existing: c.Publish.Existing,
 			Deletes: c.Publish.Deletes, DeleteLimit: uint32(c.Publish.DeleteLimit), Copies: uint32(c.Publish.Copies),
+			Digests: c.Publish.Digests,
 		}
 	}
 	return s

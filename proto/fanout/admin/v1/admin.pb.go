@@ -372,7 +372,8 @@ func (x *DeliveryReceipt) GetShown() string {
 // PublishRequest names the ref to publish.
 type PublishRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref has the form REPOSITORY:TAG, without a registry host. The default tag is "latest".
+	// ref has the form REPOSITORY:TAG, without a registry host. The default tag is "latest". REPOSITORY@DIGEST
+	// pins that digest.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// wait continues the stream until every site in scope shows the image.
 	Wait bool `protobuf:"varint,2,opt,name=wait,proto3" json:"wait,omitempty"`
@@ -387,7 +388,13 @@ type PublishRequest struct {
 	// what the registry of this agent shows under the ref that the catalog does not have. Agents of
 	// headquarters use this to ask each other. An older agent ignores look, finds no ref and returns
 	// INVALID_ARGUMENT.
-	Look          string `protobuf:"bytes,20,opt,name=look,proto3" json:"look,omitempty"`
+	Look string `protobuf:"bytes,20,opt,name=look,proto3" json:"look,omitempty"`
+	// image_ids are images to pin, as HOST/REPOSITORY@DIGEST with the names that a site's registry has. ref is
+	// empty then. Each gets one response, in any order; the last response has done set and no image_id. An older
+	// agent finds no ref and returns INVALID_ARGUMENT.
+	ImageIds []string `protobuf:"bytes,30,rep,name=image_ids,json=imageIds,proto3" json:"image_ids,omitempty"`
+	// pin_for is how long the digest in ref, or those in image_ids, stay pinned at least. Absent: without an end.
+	PinFor        *durationpb.Duration `protobuf:"bytes,31,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -457,6 +464,20 @@ func (x *PublishRequest) GetLook() string {
 	return ""
 }
 
+func (x *PublishRequest) GetImageIds() []string {
+	if x != nil {
+		return x.ImageIds
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetPinFor() *durationpb.Duration {
+	if x != nil {
+		return x.PinFor
+	}
+	return nil
+}
+
 // PublishResponse is the progress of a publish.
 type PublishResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -494,7 +515,14 @@ type PublishResponse struct {
 	// target is the image that look found.
 	Target *v1.Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
 	// referrers are the referrers of that image.
-	Referrers     []*v1.Descriptor `protobuf:"bytes,22,rep,name=referrers,proto3" json:"referrers,omitempty"`
+	Referrers []*v1.Descriptor `protobuf:"bytes,22,rep,name=referrers,proto3" json:"referrers,omitempty"`
+	// image_id is the entry of image_ids that this response is about.
+	ImageId string `protobuf:"bytes,30,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
+	// outcome is what became of it: "pinned", "extended", "unchanged", "skipped" or "failed". message gives the
+	// reason for the last two.
+	Outcome string `protobuf:"bytes,31,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// pinned_until is when the pin ends. Absent: the ref is no pin, or the pin does not end.
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -637,6 +665,27 @@ func (x *PublishResponse) GetTarget() *v1.Descriptor {
 func (x *PublishResponse) GetReferrers() []*v1.Descriptor {
 	if x != nil {
 		return x.Referrers
+	}
+	return nil
+}
+
+func (x *PublishResponse) GetImageId() string {
+	if x != nil {
+		return x.ImageId
+	}
+	return ""
+}
+
+func (x *PublishResponse) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *PublishResponse) GetPinnedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PinnedUntil
 	}
 	return nil
 }
@@ -3288,7 +3337,9 @@ type ImagesResponse struct {
 	// counts the sites that have this one.
 	Held string `protobuf:"bytes,13,opt,name=held,proto3" json:"held,omitempty"`
 	// expired means that the registries of headquarters have deleted the tag. Sites that have the image keep it.
-	Expired       bool `protobuf:"varint,20,opt,name=expired,proto3" json:"expired,omitempty"`
+	Expired bool `protobuf:"varint,20,opt,name=expired,proto3" json:"expired,omitempty"`
+	// pinned_until is when the pin ends. Absent: the ref is no pin, or the pin does not end.
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3419,6 +3470,13 @@ func (x *ImagesResponse) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *ImagesResponse) GetPinnedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PinnedUntil
+	}
+	return nil
 }
 
 // EventsRequest selects events.
@@ -9905,13 +9963,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x1a\n" +
 	"\baccepted\x18\x05 \x01(\bR\baccepted\x12\x14\n" +
 	"\x05asked\x18\x06 \x01(\bR\x05asked\x12\x14\n" +
-	"\x05shown\x18\a \x01(\tR\x05shown\"\x8a\x01\n" +
+	"\x05shown\x18\a \x01(\tR\x05shown\"\xdb\x01\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
 	"\bexisting\x18\x19 \x01(\bR\bexisting\x12\"\n" +
 	"\frepositories\x18\x1a \x03(\tR\frepositories\x12\x12\n" +
-	"\x04look\x18\x14 \x01(\tR\x04look\"\xfb\x03\n" +
+	"\x04look\x18\x14 \x01(\tR\x04look\x12\x1b\n" +
+	"\timage_ids\x18\x1e \x03(\tR\bimageIds\x122\n" +
+	"\apin_for\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\"\xef\x04\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -9930,7 +9990,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04left\x18\r \x01(\rR\x04left\x12\x14\n" +
 	"\x05found\x18\x14 \x01(\tR\x05found\x125\n" +
 	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\x12;\n" +
-	"\treferrers\x18\x16 \x03(\v2\x1d.fanout.catalog.v1.DescriptorR\treferrers\"9\n" +
+	"\treferrers\x18\x16 \x03(\v2\x1d.fanout.catalog.v1.DescriptorR\treferrers\x12\x19\n" +
+	"\bimage_id\x18\x1e \x01(\tR\aimageId\x12\x18\n" +
+	"\aoutcome\x18\x1f \x01(\tR\aoutcome\x12=\n" +
+	"\fpinned_until\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"9\n" +
 	"\vTreeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\"\xa8\x03\n" +
@@ -10180,7 +10243,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
-	"\x05local\x18\x03 \x01(\bR\x05local\"\x9d\x03\n" +
+	"\x05local\x18\x03 \x01(\bR\x05local\"\xdc\x03\n" +
 	"\x0eImagesResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1d\n" +
@@ -10197,7 +10260,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tdelivered\x18\v \x01(\rR\tdelivered\x12\x14\n" +
 	"\x05sites\x18\f \x01(\rR\x05sites\x12\x12\n" +
 	"\x04held\x18\r \x01(\tR\x04held\x12\x18\n" +
-	"\aexpired\x18\x14 \x01(\bR\aexpired\"K\n" +
+	"\aexpired\x18\x14 \x01(\bR\aexpired\x12=\n" +
+	"\fpinned_until\x18\x1e \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"K\n" +
 	"\rEventsRequest\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\bR\x06follow\x12\x0e\n" +
 	"\x02of\x18\x02 \x01(\tR\x02of\x12\x12\n" +
@@ -10837,267 +10901,270 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*VersionChange_Now)(nil),         // 124: fanout.admin.v1.VersionChange.Now
 	nil,                               // 125: fanout.admin.v1.RolloutsResponse.SharedEntry
 	(*SetFreezeResponse_Shorter)(nil), // 126: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Descriptor)(nil),             // 127: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 128: google.protobuf.Timestamp
-	(*v11.CutOff)(nil),                // 129: fanout.tree.v1.CutOff
-	(*v11.PendingRef)(nil),            // 130: fanout.tree.v1.PendingRef
-	(*v11.UnreadRegistry)(nil),        // 131: fanout.tree.v1.UnreadRegistry
-	(*v1.Freeze)(nil),                 // 132: fanout.catalog.v1.Freeze
-	(*v11.Disk)(nil),                  // 133: fanout.tree.v1.Disk
-	(*v11.Trouble)(nil),               // 134: fanout.tree.v1.Trouble
-	(*v11.Shadow)(nil),                // 135: fanout.tree.v1.Shadow
-	(*v11.RegistryName)(nil),          // 136: fanout.tree.v1.RegistryName
-	(*v11.BlobProgress)(nil),          // 137: fanout.tree.v1.BlobProgress
-	(*v1.Scope)(nil),                  // 138: fanout.catalog.v1.Scope
-	(*v1.Record)(nil),                 // 139: fanout.catalog.v1.Record
-	(*v1.Rollout)(nil),                // 140: fanout.catalog.v1.Rollout
-	(*v1.Policy)(nil),                 // 141: fanout.catalog.v1.Policy
-	(*v1.GroupSettings)(nil),          // 142: fanout.catalog.v1.GroupSettings
-	(*v1.KeepRule)(nil),               // 143: fanout.catalog.v1.KeepRule
-	(*v1.ReleaseFile)(nil),            // 144: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 145: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 146: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 147: fanout.catalog.v1.FreezeException
-	(*durationpb.Duration)(nil),       // 148: google.protobuf.Duration
+	(*durationpb.Duration)(nil),       // 127: google.protobuf.Duration
+	(*v1.Descriptor)(nil),             // 128: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 129: google.protobuf.Timestamp
+	(*v11.CutOff)(nil),                // 130: fanout.tree.v1.CutOff
+	(*v11.PendingRef)(nil),            // 131: fanout.tree.v1.PendingRef
+	(*v11.UnreadRegistry)(nil),        // 132: fanout.tree.v1.UnreadRegistry
+	(*v1.Freeze)(nil),                 // 133: fanout.catalog.v1.Freeze
+	(*v11.Disk)(nil),                  // 134: fanout.tree.v1.Disk
+	(*v11.Trouble)(nil),               // 135: fanout.tree.v1.Trouble
+	(*v11.Shadow)(nil),                // 136: fanout.tree.v1.Shadow
+	(*v11.RegistryName)(nil),          // 137: fanout.tree.v1.RegistryName
+	(*v11.BlobProgress)(nil),          // 138: fanout.tree.v1.BlobProgress
+	(*v1.Scope)(nil),                  // 139: fanout.catalog.v1.Scope
+	(*v1.Record)(nil),                 // 140: fanout.catalog.v1.Record
+	(*v1.Rollout)(nil),                // 141: fanout.catalog.v1.Rollout
+	(*v1.Policy)(nil),                 // 142: fanout.catalog.v1.Policy
+	(*v1.GroupSettings)(nil),          // 143: fanout.catalog.v1.GroupSettings
+	(*v1.KeepRule)(nil),               // 144: fanout.catalog.v1.KeepRule
+	(*v1.ReleaseFile)(nil),            // 145: fanout.catalog.v1.ReleaseFile
+	(*v1.StoredPlan)(nil),             // 146: fanout.catalog.v1.StoredPlan
+	(*v1.Access)(nil),                 // 147: fanout.catalog.v1.Access
+	(*v1.FreezeException)(nil),        // 148: fanout.catalog.v1.FreezeException
 	(*v1.JoinToken)(nil),              // 149: fanout.catalog.v1.JoinToken
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	13,  // 1: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	127, // 2: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	127, // 3: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	128, // 4: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
-	9,   // 5: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	129, // 6: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	130, // 7: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	131, // 8: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	128, // 9: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
-	10,  // 10: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	128, // 11: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	122, // 12: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	132, // 13: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	128, // 14: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	128, // 15: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	133, // 16: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	133, // 17: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	128, // 18: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	128, // 19: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	134, // 20: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	128, // 21: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	135, // 22: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	136, // 23: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	128, // 24: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	128, // 25: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 26: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	129, // 27: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	130, // 28: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	131, // 29: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	128, // 30: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	128, // 31: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	134, // 32: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	128, // 33: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	16,  // 34: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	13,  // 35: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	134, // 36: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	128, // 37: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	19,  // 38: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	130, // 39: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	128, // 40: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	128, // 41: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	134, // 42: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	137, // 43: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	128, // 44: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	128, // 45: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	20,  // 46: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	128, // 47: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	128, // 48: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 49: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	24,  // 50: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	128, // 51: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	128, // 52: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	9,   // 53: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	138, // 54: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 55: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	15,  // 56: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	139, // 57: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	13,  // 58: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	44,  // 59: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	140, // 60: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	141, // 61: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	30,  // 62: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	33,  // 63: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	23,  // 64: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	139, // 65: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	142, // 66: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	143, // 67: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	128, // 68: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	128, // 69: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	128, // 70: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	33,  // 71: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	128, // 72: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	128, // 73: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	128, // 74: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	37,  // 75: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	85,  // 76: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	44,  // 77: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	45,  // 78: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	45,  // 79: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	128, // 80: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	45,  // 81: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	128, // 82: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 83: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	128, // 84: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	33,  // 85: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	33,  // 86: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	142, // 87: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	138, // 88: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	138, // 89: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	138, // 90: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	73,  // 91: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	74,  // 92: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	75,  // 93: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	76,  // 94: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	79,  // 95: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	123, // 96: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	144, // 97: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	140, // 98: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	86,  // 99: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	84,  // 100: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	85,  // 101: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	82,  // 102: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	128, // 103: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	83,  // 104: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	124, // 105: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	128, // 106: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	79,  // 107: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	88,  // 108: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	79,  // 109: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	140, // 110: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	128, // 111: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	92,  // 112: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	125, // 113: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	13,  // 114: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	140, // 115: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	141, // 116: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	141, // 117: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	141, // 118: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	145, // 119: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	145, // 120: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	146, // 121: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	146, // 122: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	146, // 123: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	128, // 124: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	128, // 125: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	128, // 126: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	147, // 127: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	132, // 128: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	126, // 129: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	148, // 130: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	149, // 131: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	149, // 132: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	83,  // 133: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	128, // 134: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 135: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	7,   // 136: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	11,  // 137: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	14,  // 138: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	17,  // 139: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	21,  // 140: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	25,  // 141: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	27,  // 142: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	29,  // 143: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	31,  // 144: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	34,  // 145: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	36,  // 146: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	38,  // 147: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	40,  // 148: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	42,  // 149: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	46,  // 150: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	48,  // 151: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	51,  // 152: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	53,  // 153: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	55,  // 154: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	57,  // 155: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	61,  // 156: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	59,  // 157: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	63,  // 158: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	65,  // 159: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	67,  // 160: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	80,  // 161: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	90,  // 162: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	93,  // 163: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	95,  // 164: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	97,  // 165: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	99,  // 166: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	101, // 167: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	103, // 168: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	106, // 169: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	108, // 170: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	112, // 171: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	114, // 172: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	116, // 173: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	118, // 174: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	120, // 175: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	110, // 176: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	69,  // 177: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	71,  // 178: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	77,  // 179: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	87,  // 180: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	2,   // 181: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 182: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	6,   // 183: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	8,   // 184: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	12,  // 185: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	15,  // 186: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	18,  // 187: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	22,  // 188: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	26,  // 189: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	28,  // 190: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	30,  // 191: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	32,  // 192: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	35,  // 193: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	37,  // 194: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	39,  // 195: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	41,  // 196: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	43,  // 197: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	47,  // 198: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	49,  // 199: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	52,  // 200: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	54,  // 201: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	56,  // 202: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	58,  // 203: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	62,  // 204: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	60,  // 205: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	64,  // 206: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	66,  // 207: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	68,  // 208: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	81,  // 209: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	91,  // 210: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	94,  // 211: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	96,  // 212: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	98,  // 213: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	100, // 214: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	102, // 215: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	104, // 216: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	107, // 217: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	109, // 218: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	113, // 219: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	115, // 220: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	117, // 221: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	119, // 222: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	121, // 223: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	111, // 224: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	70,  // 225: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	72,  // 226: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	78,  // 227: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 228: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	3,   // 229: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 230: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	183, // [183:231] is the sub-list for method output_type
-	135, // [135:183] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	127, // 1: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	13,  // 2: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
+	128, // 3: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	128, // 4: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	129, // 5: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	129, // 6: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 7: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
+	130, // 8: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	131, // 9: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	132, // 10: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	129, // 11: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	10,  // 12: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
+	129, // 13: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	122, // 14: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	133, // 15: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	129, // 16: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	129, // 17: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	134, // 18: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	134, // 19: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	129, // 20: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	129, // 21: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	135, // 22: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	129, // 23: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	136, // 24: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	137, // 25: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	129, // 26: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	129, // 27: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 28: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	130, // 29: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	131, // 30: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	132, // 31: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	129, // 32: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	129, // 33: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	135, // 34: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	129, // 35: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	16,  // 36: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	13,  // 37: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	135, // 38: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	129, // 39: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	19,  // 40: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	131, // 41: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	129, // 42: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	129, // 43: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	135, // 44: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	138, // 45: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	129, // 46: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	129, // 47: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	20,  // 48: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	129, // 49: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	129, // 50: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 51: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	24,  // 52: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	129, // 53: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	129, // 54: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 55: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	139, // 56: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 57: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	15,  // 58: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	140, // 59: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	13,  // 60: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	44,  // 61: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	141, // 62: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	142, // 63: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	30,  // 64: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	33,  // 65: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	23,  // 66: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	140, // 67: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	143, // 68: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	144, // 69: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	129, // 70: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	129, // 71: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	129, // 72: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	129, // 73: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	33,  // 74: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	129, // 75: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	129, // 76: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	129, // 77: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	37,  // 78: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	85,  // 79: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	44,  // 80: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	45,  // 81: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	45,  // 82: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	129, // 83: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	45,  // 84: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	129, // 85: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 86: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	129, // 87: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	33,  // 88: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	33,  // 89: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	143, // 90: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	139, // 91: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	139, // 92: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	139, // 93: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	73,  // 94: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	74,  // 95: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	75,  // 96: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	76,  // 97: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	79,  // 98: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	123, // 99: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	145, // 100: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	141, // 101: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	86,  // 102: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	84,  // 103: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	85,  // 104: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	82,  // 105: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	129, // 106: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	83,  // 107: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	124, // 108: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	129, // 109: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	79,  // 110: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	88,  // 111: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	79,  // 112: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	141, // 113: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	129, // 114: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	92,  // 115: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	125, // 116: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	13,  // 117: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	141, // 118: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	142, // 119: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	142, // 120: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	142, // 121: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	146, // 122: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	146, // 123: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	147, // 124: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	147, // 125: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	147, // 126: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	129, // 127: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	129, // 128: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	129, // 129: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	148, // 130: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	133, // 131: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	126, // 132: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	127, // 133: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	149, // 134: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	149, // 135: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	83,  // 136: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	129, // 137: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 138: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 139: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 140: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 141: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 142: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 143: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	25,  // 144: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 145: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 146: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 147: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 148: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 149: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 150: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	40,  // 151: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	42,  // 152: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	46,  // 153: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	48,  // 154: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	51,  // 155: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	53,  // 156: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	55,  // 157: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	57,  // 158: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	61,  // 159: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	59,  // 160: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	63,  // 161: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	65,  // 162: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	67,  // 163: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	80,  // 164: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	90,  // 165: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	93,  // 166: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	95,  // 167: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	97,  // 168: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	99,  // 169: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	101, // 170: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	103, // 171: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	106, // 172: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	108, // 173: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	112, // 174: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	114, // 175: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	116, // 176: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	118, // 177: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	120, // 178: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	110, // 179: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	69,  // 180: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	71,  // 181: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	77,  // 182: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	87,  // 183: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	2,   // 184: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 185: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 186: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 187: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 188: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 189: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 190: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 191: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	26,  // 192: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 193: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 194: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 195: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 196: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 197: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 198: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	41,  // 199: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	43,  // 200: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	47,  // 201: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	49,  // 202: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	52,  // 203: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	54,  // 204: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	56,  // 205: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	58,  // 206: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	62,  // 207: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	60,  // 208: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	64,  // 209: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	66,  // 210: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	68,  // 211: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	81,  // 212: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	91,  // 213: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	94,  // 214: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	96,  // 215: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	98,  // 216: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	100, // 217: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	102, // 218: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	104, // 219: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	107, // 220: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	109, // 221: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	113, // 222: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	115, // 223: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	117, // 224: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	119, // 225: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	121, // 226: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	111, // 227: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	70,  // 228: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	72,  // 229: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	78,  // 230: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 231: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	3,   // 232: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 233: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	186, // [186:234] is the sub-list for method output_type
+	138, // [138:186] is the sub-list for method input_type
+	138, // [138:138] is the sub-list for extension type_name
+	138, // [138:138] is the sub-list for extension extendee
+	0,   // [0:138] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

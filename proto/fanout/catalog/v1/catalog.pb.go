@@ -81,7 +81,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58, 0}
 }
 
 // Kind says what happened.
@@ -206,7 +206,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -1267,7 +1267,9 @@ type PublishSettings struct {
 	Copies uint32 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
 	// delete_limit is how many deleted tags are propagated within an hour without an approval. 0: ten, or one in
 	// twenty of all tags if that is more. Feature level 5.
-	DeleteLimit   uint32 `protobuf:"varint,10,opt,name=delete_limit,json=deleteLimit,proto3" json:"delete_limit,omitempty"`
+	DeleteLimit uint32 `protobuf:"varint,10,opt,name=delete_limit,json=deleteLimit,proto3" json:"delete_limit,omitempty"`
+	// digests are doublestar patterns of repositories in which images that are pushed without a tag are pinned.
+	Digests       []string `protobuf:"bytes,30,rep,name=digests,proto3" json:"digests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1342,6 +1344,13 @@ func (x *PublishSettings) GetDeleteLimit() uint32 {
 		return x.DeleteLimit
 	}
 	return 0
+}
+
+func (x *PublishSettings) GetDigests() []string {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
 }
 
 // DriftSettings define how local changes below headquarters are handled: repair, report or accept.
@@ -2494,7 +2503,9 @@ type Publish struct {
 	// ordered_at has the same meaning as in Lifecycle. It counts only if the target changes. Feature level 5.
 	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
 	// children are the digests of the manifests under the target, if it is an index. Feature level 5.
-	Children      []string `protobuf:"bytes,30,rep,name=children,proto3" json:"children,omitempty"`
+	Children []string `protobuf:"bytes,30,rep,name=children,proto3" json:"children,omitempty"`
+	// pin says how long and where a digest is pinned. The tag must be that of a pin. Feature level 5.
+	Pin           *Pin `protobuf:"bytes,40,opt,name=pin,proto3" json:"pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2620,6 +2631,77 @@ func (x *Publish) GetChildren() []string {
 	return nil
 }
 
+func (x *Publish) GetPin() *Pin {
+	if x != nil {
+		return x.Pin
+	}
+	return nil
+}
+
+// Pin is what a publish asks of a pin. It never shortens a pin, and never takes it from a group.
+type Pin struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// until is when the pin ends. Absent: it does not end.
+	Until *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=until,proto3" json:"until,omitempty"`
+	// groups get the pin although delivery is staged, since a promotion gave them the image. Sorted.
+	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	// all_groups is like groups, for all groups that exist now or join later.
+	AllGroups     bool `protobuf:"varint,3,opt,name=all_groups,json=allGroups,proto3" json:"all_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pin) Reset() {
+	*x = Pin{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pin) ProtoMessage() {}
+
+func (x *Pin) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pin.ProtoReflect.Descriptor instead.
+func (*Pin) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Pin) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *Pin) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *Pin) GetAllGroups() bool {
+	if x != nil {
+		return x.AllGroups
+	}
+	return false
+}
+
 // Unpublish makes a record a tombstone.
 type Unpublish struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2649,7 +2731,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2743,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2756,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -2771,7 +2853,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2865,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2878,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -2875,7 +2957,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +2969,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +2982,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -2951,7 +3033,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3045,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3058,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -3004,7 +3086,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3098,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3111,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -3050,7 +3132,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3144,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3157,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -3096,7 +3178,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3190,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3203,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -3142,7 +3224,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3154,7 +3236,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3167,7 +3249,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -3188,7 +3270,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3282,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3295,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -3235,7 +3317,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3247,7 +3329,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3260,7 +3342,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -3307,7 +3389,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3401,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3414,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -3440,7 +3522,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3534,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3547,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -3498,7 +3580,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3592,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3605,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -3571,7 +3653,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3583,7 +3665,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3596,7 +3678,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -3667,7 +3749,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3761,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3774,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -3744,7 +3826,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +3838,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +3851,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Expire) GetRevisions() []uint64 {
@@ -3804,7 +3886,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3898,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +3911,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -3871,7 +3953,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3883,7 +3965,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3896,7 +3978,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -3944,7 +4026,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3956,7 +4038,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3969,7 +4051,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -4081,7 +4163,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4093,7 +4175,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4106,7 +4188,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -4342,7 +4424,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4354,7 +4436,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4367,7 +4449,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -4549,7 +4631,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4561,7 +4643,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4574,7 +4656,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -4597,7 +4679,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4691,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4704,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -4657,7 +4739,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4669,7 +4751,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4682,7 +4764,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Plan) GetName() string {
@@ -4751,7 +4833,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4763,7 +4845,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4776,7 +4858,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Wave) GetName() string {
@@ -4886,7 +4968,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +4980,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +4993,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -4966,7 +5048,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4978,7 +5060,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4991,7 +5073,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -5023,7 +5105,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5117,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5130,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Check) GetUrl() string {
@@ -5125,7 +5207,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5219,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5232,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Window) GetAllow() []string {
@@ -5182,7 +5264,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5194,7 +5276,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5207,7 +5289,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -5270,7 +5352,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5364,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5377,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Policy) GetName() string {
@@ -5395,7 +5477,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5489,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5502,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Rollout) GetId() string {
@@ -5603,7 +5685,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5615,7 +5697,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5628,7 +5710,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -5716,7 +5798,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5810,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5823,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -5783,7 +5865,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5795,7 +5877,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5808,7 +5890,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -5857,7 +5939,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +5951,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +5964,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -5930,7 +6012,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5942,7 +6024,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5955,7 +6037,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Undone) GetBy() string {
@@ -6003,7 +6085,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6015,7 +6097,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6028,7 +6110,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -6085,7 +6167,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6097,7 +6179,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6110,7 +6192,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -6186,7 +6268,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6198,7 +6280,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6211,7 +6293,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Exception) GetPast() string {
@@ -6277,7 +6359,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6289,7 +6371,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6302,7 +6384,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -6416,7 +6498,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6428,7 +6510,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6441,7 +6523,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -6519,7 +6601,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6531,7 +6613,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6544,7 +6626,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -6648,7 +6730,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6660,7 +6742,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6673,7 +6755,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -6733,7 +6815,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6745,7 +6827,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6758,7 +6840,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -6850,7 +6932,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6862,7 +6944,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6875,7 +6957,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -6930,7 +7012,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6942,7 +7024,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6955,7 +7037,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -7026,7 +7108,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7038,7 +7120,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7051,7 +7133,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -7116,7 +7198,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7128,7 +7210,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7141,7 +7223,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -7177,7 +7259,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7189,7 +7271,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7202,7 +7284,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -7256,7 +7338,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7268,7 +7350,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7281,7 +7363,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -7348,7 +7430,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7360,7 +7442,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7373,7 +7455,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -7408,7 +7490,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7420,7 +7502,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7433,7 +7515,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -7460,7 +7542,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +7554,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +7567,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -7529,7 +7611,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7541,7 +7623,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7554,7 +7636,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetPlan) GetName() string {
@@ -7586,7 +7668,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7598,7 +7680,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7611,7 +7693,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -7656,7 +7738,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7668,7 +7750,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7681,7 +7763,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -7745,7 +7827,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7757,7 +7839,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7770,7 +7852,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7827,7 +7909,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7839,7 +7921,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7852,7 +7934,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -7901,7 +7983,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7913,7 +7995,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7926,7 +8008,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -7947,7 +8029,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7959,7 +8041,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7972,7 +8054,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -8071,7 +8153,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\thold_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bholdTime\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xda\x01\n" +
 	"\x0fPublishSettings\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x1a\n" +
@@ -8079,7 +8161,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adeletes\x18\x04 \x01(\tR\adeletes\x12\x16\n" +
 	"\x06copies\x18\x05 \x01(\rR\x06copies\x12!\n" +
 	"\fdelete_limit\x18\n" +
-	" \x01(\rR\vdeleteLimit\"C\n" +
+	" \x01(\rR\vdeleteLimit\x12\x18\n" +
+	"\adigests\x18\x1e \x03(\tR\adigests\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xc8\x02\n" +
@@ -8151,7 +8234,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"\x1d\n" +
 	"\x05Found\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xdd\x03\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x87\x04\n" +
 	"\aPublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8169,7 +8252,13 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\asettles\x18\v \x03(\tR\asettles\x129\n" +
 	"\n" +
 	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x12\x1a\n" +
-	"\bchildren\x18\x1e \x03(\tR\bchildren\"\x94\x02\n" +
+	"\bchildren\x18\x1e \x03(\tR\bchildren\x12(\n" +
+	"\x03pin\x18( \x01(\v2\x16.fanout.catalog.v1.PinR\x03pin\"n\n" +
+	"\x03Pin\x120\n" +
+	"\x05until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\x1d\n" +
+	"\n" +
+	"all_groups\x18\x03 \x01(\bR\tallGroups\"\x94\x02\n" +
 	"\tUnpublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8657,7 +8746,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
@@ -8685,279 +8774,282 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*SetLevel)(nil),              // 23: fanout.catalog.v1.SetLevel
 	(*Found)(nil),                 // 24: fanout.catalog.v1.Found
 	(*Publish)(nil),               // 25: fanout.catalog.v1.Publish
-	(*Unpublish)(nil),             // 26: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 27: fanout.catalog.v1.Import
-	(*ResyncProgress)(nil),        // 28: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 29: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 30: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 31: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 32: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 33: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 34: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 35: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 36: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 37: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 38: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 39: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 40: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 41: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 42: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 43: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 44: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 45: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 46: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 47: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 48: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 49: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 50: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 51: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 52: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 53: fanout.catalog.v1.Check
-	(*Window)(nil),                // 54: fanout.catalog.v1.Window
-	(*Release)(nil),               // 55: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 56: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 57: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 58: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 59: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 60: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 61: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 62: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 63: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 64: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 65: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 66: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 67: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 68: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 69: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 70: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 71: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 72: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 73: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 74: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 75: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 76: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 77: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 78: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 79: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 80: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 81: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 82: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 83: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 84: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 85: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 86: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 87: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 88: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 89: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 90: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 91: google.protobuf.Duration
-	(*Signature)(nil),             // 92: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 93: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 94: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 95: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 96: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 97: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 98: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 99: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 100: fanout.catalog.v1.JoinToken
+	(*Pin)(nil),                   // 26: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 27: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 28: fanout.catalog.v1.Import
+	(*ResyncProgress)(nil),        // 29: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 30: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 31: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 32: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 33: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 34: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 35: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 36: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 37: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 38: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 39: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 40: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 41: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 42: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 43: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 44: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 45: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 46: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 47: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 48: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 49: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 50: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 51: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 52: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 53: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 54: fanout.catalog.v1.Check
+	(*Window)(nil),                // 55: fanout.catalog.v1.Window
+	(*Release)(nil),               // 56: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 57: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 58: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 59: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 60: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 61: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 62: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 63: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 64: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 65: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 66: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 67: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 68: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 69: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 70: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 71: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 72: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 73: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 74: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 75: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 76: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 77: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 78: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 79: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 80: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 81: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 82: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 83: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 84: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 85: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 86: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 87: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 88: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 89: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 90: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 91: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 92: google.protobuf.Duration
+	(*Signature)(nil),             // 93: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 94: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 95: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 96: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 97: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 98: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 99: fanout.catalog.v1.SetAuthority
+	(*Access)(nil),                // 100: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 101: fanout.catalog.v1.JoinToken
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	90,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	90,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	55,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	91,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	92,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	91,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	91,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	56,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	92,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	93,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	90,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	90,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	90,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	91,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	91,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	91,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
 	6,   // 12: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	9,   // 13: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	10,  // 14: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
 	9,   // 15: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
 	8,   // 16: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	87,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	88,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	8,   // 18: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	15,  // 19: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	16,  // 20: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	91,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	88,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	92,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	89,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
 	12,  // 23: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
 	18,  // 24: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	11,  // 25: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	90,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	91,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
 	20,  // 27: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
 	24,  // 28: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
 	25,  // 29: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	26,  // 30: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	27,  // 31: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	30,  // 32: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	31,  // 33: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	32,  // 34: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	33,  // 35: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	34,  // 36: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	35,  // 37: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	37,  // 38: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	38,  // 39: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	43,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	44,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	40,  // 42: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	42,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	71,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	72,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	73,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	81,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	85,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	86,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	27,  // 30: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	28,  // 31: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	31,  // 32: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	32,  // 33: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	33,  // 34: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	34,  // 35: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	35,  // 36: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	36,  // 37: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	38,  // 38: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	39,  // 39: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	44,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	45,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	41,  // 42: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	43,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	72,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	73,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	74,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	82,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	86,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	87,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
 	23,  // 50: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	93,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	94,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
 	21,  // 52: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	94,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	95,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	96,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	97,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	98,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	78,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	80,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	83,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	41,  // 61: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	95,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	96,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	97,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	98,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	99,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	79,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	81,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	84,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	42,  // 61: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
 	22,  // 62: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
 	3,   // 63: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
 	2,   // 64: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 65: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	90,  // 66: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	90,  // 67: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	2,   // 68: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 69: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 70: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 71: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	12,  // 72: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 73: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	12,  // 74: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 75: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	12,  // 76: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 77: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	14,  // 78: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 79: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 80: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	90,  // 81: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	90,  // 82: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	90,  // 83: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	36,  // 84: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	90,  // 85: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 86: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	17,  // 87: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 88: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	57,  // 89: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	56,  // 90: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	82,  // 91: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	61,  // 92: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	46,  // 93: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 94: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	13,  // 95: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	17,  // 96: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	48,  // 97: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	47,  // 98: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	36,  // 99: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	39,  // 100: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	57,  // 101: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	77,  // 102: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 103: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 104: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	90,  // 105: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	14,  // 106: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 107: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	56,  // 108: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	82,  // 109: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	82,  // 110: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	28,  // 111: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	29,  // 112: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	99,  // 113: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	100, // 114: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	79,  // 115: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	61,  // 116: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	77,  // 117: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	63,  // 118: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	50,  // 119: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	91,  // 120: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	51,  // 121: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	51,  // 122: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	54,  // 123: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	91,  // 124: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	89,  // 125: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	52,  // 126: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	53,  // 127: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	91,  // 128: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	91,  // 129: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 130: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 131: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 132: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	58,  // 133: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	49,  // 134: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	64,  // 135: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	68,  // 136: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	90,  // 137: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	90,  // 138: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	70,  // 139: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	60,  // 140: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	62,  // 141: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	58,  // 142: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 143: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 144: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	59,  // 145: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 146: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	90,  // 147: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	60,  // 148: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	90,  // 149: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	90,  // 150: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	65,  // 151: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	62,  // 152: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	90,  // 153: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	90,  // 154: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	91,  // 155: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	66,  // 156: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	65,  // 157: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	90,  // 158: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	91,  // 159: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	91,  // 160: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	90,  // 161: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	67,  // 162: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	90,  // 163: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	90,  // 164: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	90,  // 165: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	91,  // 166: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	69,  // 167: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	90,  // 168: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	90,  // 169: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	90,  // 170: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 171: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	57,  // 172: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	75,  // 173: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	76,  // 174: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	91,  // 175: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	74,  // 176: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	91,  // 177: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	67,  // 178: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	90,  // 179: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	77,  // 180: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	90,  // 181: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	56,  // 182: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	56,  // 183: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	90,  // 184: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	90,  // 185: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	83,  // 186: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	90,  // 187: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	84,  // 188: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	82,  // 189: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	82,  // 190: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	191, // [191:191] is the sub-list for method output_type
-	191, // [191:191] is the sub-list for method input_type
-	191, // [191:191] is the sub-list for extension type_name
-	191, // [191:191] is the sub-list for extension extendee
-	0,   // [0:191] is the sub-list for field type_name
+	91,  // 66: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	91,  // 67: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	26,  // 68: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	91,  // 69: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	2,   // 70: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 71: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 72: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 73: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	12,  // 74: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 75: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	12,  // 76: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 77: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	12,  // 78: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 79: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	14,  // 80: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 81: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 82: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	91,  // 83: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	91,  // 84: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	91,  // 85: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	37,  // 86: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	91,  // 87: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 88: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	17,  // 89: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 90: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	58,  // 91: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	57,  // 92: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	83,  // 93: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	62,  // 94: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	47,  // 95: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 96: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	13,  // 97: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	17,  // 98: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	49,  // 99: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	48,  // 100: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	37,  // 101: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	40,  // 102: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	58,  // 103: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	78,  // 104: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 105: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 106: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	91,  // 107: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	14,  // 108: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 109: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	57,  // 110: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	83,  // 111: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	83,  // 112: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	29,  // 113: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	30,  // 114: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	100, // 115: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	101, // 116: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	80,  // 117: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	62,  // 118: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	78,  // 119: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	64,  // 120: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	51,  // 121: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	92,  // 122: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	52,  // 123: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	52,  // 124: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	55,  // 125: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	92,  // 126: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	90,  // 127: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	53,  // 128: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	54,  // 129: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	92,  // 130: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	92,  // 131: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 132: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 133: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	92,  // 134: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	59,  // 135: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	50,  // 136: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	65,  // 137: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	69,  // 138: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	91,  // 139: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	91,  // 140: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	71,  // 141: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	61,  // 142: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	63,  // 143: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	59,  // 144: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 145: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 146: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	60,  // 147: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 148: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	91,  // 149: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	61,  // 150: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	91,  // 151: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	91,  // 152: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	66,  // 153: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	63,  // 154: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	91,  // 155: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	91,  // 156: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	92,  // 157: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	67,  // 158: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	66,  // 159: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	91,  // 160: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	92,  // 161: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	92,  // 162: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	91,  // 163: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	68,  // 164: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	91,  // 165: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	91,  // 166: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	91,  // 167: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	92,  // 168: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	70,  // 169: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	91,  // 170: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	91,  // 171: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	91,  // 172: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 173: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	58,  // 174: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	76,  // 175: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	77,  // 176: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	92,  // 177: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	75,  // 178: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	92,  // 179: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	68,  // 180: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	91,  // 181: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	78,  // 182: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	91,  // 183: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	57,  // 184: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	57,  // 185: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	91,  // 186: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	91,  // 187: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	84,  // 188: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	91,  // 189: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	85,  // 190: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	83,  // 191: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	83,  // 192: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	193, // [193:193] is the sub-list for method output_type
+	193, // [193:193] is the sub-list for method input_type
+	193, // [193:193] is the sub-list for extension type_name
+	193, // [193:193] is the sub-list for extension extendee
+	0,   // [0:193] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -9003,8 +9095,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_AddFreezeException)(nil),
 		(*Change_Expire)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -9016,7 +9108,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[49].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[50].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -9026,7 +9118,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   88,
+			NumMessages:   89,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
