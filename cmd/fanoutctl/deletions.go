@@ -25,8 +25,9 @@ func (a *app) deletionsCommand() *cobra.Command {
 		Use:   "deletions",
 		Short: "Approve or revert mass deletions at headquarters",
 		Long: `With "publish.deletes: propagate", a tag that is deleted from a registry at headquarters is
-deleted at every site. If more than ten tags and more than 5 % of all tags are deleted within an
-hour, none of these deletions is propagated until an operator allows it or restores the tags.`,
+deleted at every site. If more tags than "publish.deleteLimit" are deleted within an hour, or the
+newest images of five repositories, none of these deletions is propagated until an operator allows
+it or restores the tags. The default limit is ten tags, or 5 % of all tags if that is more.`,
 		Example: `  fanoutctl deletions list
   fanoutctl deletions allow team/app:1.4
   fanoutctl deletions restore --all`,

@@ -17,6 +17,7 @@ type tally struct {
 	total, delivered, failed int
 	left                     int // someone changed the tag, and the configuration keeps it
 	held                     int // waiting for a wave, a freeze or a decision
+	expired                  int // that need not have it, since headquarters has deleted the tag
 	unpublished              int // with a newer push that is not published
 }
 
@@ -31,6 +32,8 @@ func tallyOf(sites []view.Site) (t tally) {
 			t.failed++
 		case "drifted", "accepted":
 			t.left++
+		case "expired":
+			t.expired++
 		case "held":
 			t.held++
 		case "unpublished":
@@ -42,7 +45,7 @@ func tallyOf(sites []view.Site) (t tally) {
 }
 
 // ended reports whether nothing more will happen without a user. Failed sites are retried.
-func (t tally) ended() bool { return t.delivered+t.left+t.held+t.unpublished >= t.total }
+func (t tally) ended() bool { return t.delivered+t.left+t.held+t.expired+t.unpublished >= t.total }
 
 // rest describes the sites that are not delivered.
 func (t tally) rest() string {
@@ -55,6 +58,9 @@ func (t tally) rest() string {
 	}
 	if t.held > 0 {
 		parts = append(parts, fmt.Sprintf("%d held by a wave, a freeze or a pending decision", t.held))
+	}
+	if t.expired > 0 {
+		parts = append(parts, fmt.Sprintf("%d won't get it, since headquarters has deleted the tag", t.expired))
 	}
 	if t.unpublished > 0 {
 		parts = append(parts, fmt.Sprintf("%d with a newer push that is not published", t.unpublished))

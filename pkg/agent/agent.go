@@ -31,6 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
@@ -147,6 +148,7 @@ type Agent struct {
 	issuer           *issuer.Service
 	health           *report.Health
 	doctor           *diagnose.Doctor
+	expiry           *expiry.Collector
 	admin            *admin.Parts
 	page             *webpage.Server
 	readers          *readers.Readers // nil: everybody reads the page
@@ -302,6 +304,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	parts.Go(func() { a.follower.FollowCatalog(ctx) })
+	parts.Go(func() { a.expiry.Run(ctx) })
 	if a.Registry == nil {
 		return
 	}

@@ -49,5 +49,8 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 		return nil
 	})
 	deleting.Store(false)
-	hq.state(ref, "drifted") // publish.deletes is ignore: the tag stays absent here
+	until(t, "the record expires", func() bool { // publish.deletes is ignore: the tag stays absent here
+		raw, _ := hq.desired.Record(at(ref))
+		return raw.GetLifecycle().GetExpiredAt() != nil
+	})
 }

@@ -130,7 +130,10 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	announce(t, a, registry.ActionDelete, deleted.Repository, deleted.Tag, "")
-	until(t, "the deletion is noticed", func() bool { return a.refs.Pending(deleted).GetState() == "drifted" })
+	until(t, "the deletion is noticed", func() bool {
+		rec, _ := a.Node.Catalog().Get(deleted)
+		return catalog.Expired(rec)
+	})
 
 	subjectOf := func(repo string) string {
 		rec, _ := a.Node.Catalog().Get(catalog.Ref{Repository: repo, Tag: "1"})

@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
@@ -182,11 +183,15 @@ func (a *Agent) buildAdmin() (err error) {
 		Refs: a.refs, Explainer: a.explainer, ReadManifest: a.content.ReadManifest, Fetches: a.sites.Fetcher.Active,
 		Compare: func(ref catalog.Ref) { a.Queue.Add(work.KeyOf(ref)) },
 	}
+	a.expiry = &expiry.Collector{
+		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
+		Comparing: a.sweeper.Comparing, Reach: a.overview.Reach, Events: a.Events, Logger: a.Logger,
+	}
 	a.admin = &admin.Parts{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member,
 		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
 		Dial: a.Peers.Conn, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
-		Stored: a.refs.Stored, Reserve: a.Queue.Reserve,
+		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry,
 		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
 		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}

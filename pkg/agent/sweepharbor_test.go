@@ -103,8 +103,8 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 			}
 			s.SetTag("team2/app2", "v9", "")
 			bound("a deleted tag", c.one)
-			if s.agent.refs.Pending(catalog.Ref{Repository: "team2/app2", Tag: "v9"}) == nil {
-				t.Error("a deleted tag is not reported")
+			if raw, _ := s.agent.desired.Record(at("team2/app2:v9")); !s.agent.desired.MayLack(s.agent.Config.Site, raw) {
+				t.Error("a deleted tag is not noticed")
 			}
 			s.SetProject("later", harbortest.Project{})
 			pushed = putImage(s.Harbor, "later/app", "v1", images+1)

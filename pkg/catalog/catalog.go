@@ -321,6 +321,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.setPlan(k.SetPlan, actor)
 	case *catalogv1.Change_ArchiveRollout:
 		err = m.archive(k.ArchiveRollout.GetRollout())
+	case *catalogv1.Change_Expire:
+		refs, err = m.expire(k.Expire, actor)
 	case *catalogv1.Change_SetLevel:
 		m.raiseLevel(k.SetLevel.GetLevel())
 	default:

@@ -1,7 +1,9 @@
 package catalog
 
 import (
+	"cmp"
 	"iter"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -12,7 +14,7 @@ import (
 // A tag that vanishes from a registry of headquarters may have been deleted on purpose, or with many others
 // by accident. So the deletion is first listed. It becomes a tombstone only after a grace period, if there
 // were not too many. If there were, all listed deletions are held until an operator allows each one, as a
-// deletion of their own, or has the tag restored.
+// deletion of their own, or has the tag restored. Deletions that are not propagated are listed too: see expiry.go.
 
 const (
 	// DeletionGrace is how long a listed deletion waits, so that others can be counted with it.
@@ -23,6 +25,9 @@ const (
 	deletionsFree = 10
 	// deletionsShare: one of this many live refs may be deleted within the window.
 	deletionsShare = 20
+	// manyRepositories is the number of repositories whose newest images are not deleted within the window without
+	// an approval, whatever the limit is.
+	manyRepositories = 5
 	// maxDeletions bounds the list of deletions.
 	maxDeletions = 1 << 20
 )
@@ -45,28 +50,61 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 	}
 	ref := Ref{n.GetRepository(), n.GetTag()}
 	d := deletionAt(ref, n.GetSite())
-	d.NotedAt = m.now()
+	d.NotedAt, d.Expires = m.now(), n.GetExpires() && m.level >= LifecycleLevel
 	if err := validateDeletion(d); err != nil {
 		return err
 	}
 	held, ok := m.get(ref)
 	switch {
-	case !ok || Tombstone(held):
+	case !ok || Tombstone(held) || Optional(held):
 		return refuse(ErrUnchanged, "%s is not published", ref)
 	case held.Revision != n.Expect:
 		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref, held.Revision, n.Expect)
 	case m.deletions.Len() >= maxDeletions:
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
-	if old, listed := m.deletions.Get(d); listed && !m.notedAhead(old) {
+	if old, listed := m.deletions.Get(d); listed && !m.notedAhead(old) && old.Expires == d.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, n.Site)
 	}
 	m.deletions.Set(d)
-	vanished, propagated := m.countVanished(), m.countPropagated()
-	if vanished+propagated > max(deletionsFree, (m.live+propagated)/deletionsShare) {
+	if !d.Expires && m.tooManyDeletions(held) {
 		m.holdDeletions()
 	}
 	return nil
+}
+
+// tooManyDeletions reports whether the listed deletions, of which that of rec is the last, need an approval.
+func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
+	vanished, anyHeld := m.vanished()
+	propagated := m.propagated()
+	all := slices.Concat(vanished, propagated)
+	limit := max(deletionsFree, (m.live+len(propagated))/deletionsShare)
+	if m.level < LifecycleLevel {
+		return len(all) > limit
+	}
+	if len(all) > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
+		return true
+	}
+	if !anyHeld && !m.isNewest(rec) {
+		return false
+	}
+	repos := map[string]bool{}
+	for _, rec := range all {
+		if len(repos) < manyRepositories && !repos[rec.Repository] && m.isNewest(rec) {
+			repos[rec.Repository] = true
+		}
+	}
+	return len(repos) == manyRepositories
+}
+
+// isNewest reports whether a record is an image, and its repository has no newer one that is live.
+func (m *Machine) isNewest(rec *catalogv1.Record) bool {
+	for other := range (&Snapshot{state: m.state}).Repository(rec.Repository) {
+		if isImage(other) && !Tombstone(other) && !Optional(other) && CompareAge(other, rec) < 0 {
+			return false
+		}
+	}
+	return isImage(rec)
 }
 
 // notedAhead reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
@@ -75,21 +113,23 @@ func (m *Machine) notedAhead(d *catalogv1.Deletion) bool {
 	return m.level >= 1 && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
-// countVanished counts the refs with a listed deletion.
-func (s *state) countVanished() (n int) {
+// vanished returns the records with a listed deletion that is to be propagated, and whether one of these is held.
+func (s *state) vanished() (records []*catalogv1.Record, anyHeld bool) {
 	var last Ref
 	s.deletions.Scan(func(d *catalogv1.Deletion) bool {
-		if ref := (Ref{d.Repository, d.Tag}); ref != last {
-			n, last = n+1, ref
+		if ref := (Ref{d.Repository, d.Tag}); ref != last && !d.Expires {
+			rec, _ := s.get(ref)
+			records, last = append(records, cmp.Or(rec, &catalogv1.Record{})), ref
 		}
+		anyHeld = anyHeld || d.Held
 		return true
 	})
-	return n
+	return records, anyHeld
 }
 
-// countPropagated counts the tombstones within the window that come from deletions observed at a registry.
+// propagated returns the tombstones within the window that come from deletions observed at a registry.
 // Those that a person requested have no origin.
-func (m *Machine) countPropagated() (n int) {
+func (m *Machine) propagated() (tombstones []*catalogv1.Record) {
 	latest := m.time()
 	since := latest.Add(-deletionWindow)
 	m.revisions.Reverse(func(rec *catalogv1.Record) bool {
@@ -103,11 +143,11 @@ func (m *Machine) countPropagated() (n int) {
 			return false
 		}
 		if Tombstone(rec) && rec.Origin != "" {
-			n++
+			tombstones = append(tombstones, rec)
 		}
 		return true
 	})
-	return n
+	return tombstones
 }
 
 func earlier(a, b time.Time) time.Time {
@@ -121,7 +161,7 @@ func earlier(a, b time.Time) time.Time {
 func (m *Machine) holdDeletions() {
 	var free []*catalogv1.Deletion
 	m.deletions.Scan(func(d *catalogv1.Deletion) bool {
-		if !d.Held {
+		if !d.Held && !d.Expires {
 			free = append(free, d)
 		}
 		return true
@@ -137,7 +177,7 @@ func (m *Machine) holdDeletions() {
 func (m *Machine) mayPropagate(ref Ref, site string) *Refusal {
 	d, listed := m.deletions.Get(deletionAt(ref, site))
 	switch {
-	case !listed:
+	case !listed || d.Expires:
 		return refuse(ErrHeld, "the deletion of %s at %s was not noted", ref, quote(site))
 	case d.Restore:
 		return refuse(ErrHeld, "%s will be restored at %s", ref, site)

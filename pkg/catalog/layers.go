@@ -76,6 +76,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}
 		e.records[ref] = rec
 	}
+	setExpiry(rec, nil)
 	for _, g := range r.Groups {
 		g.Before[i] = shownDigest(rec, g.Group)
 	}

@@ -82,7 +82,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 	e := m.edit(actor)
-	if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) {
+	if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) && !Optional(held) {
 		err = e.addReferrers(e.record(ref), p)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil
@@ -225,6 +225,7 @@ func (e *edit) delete(rec *catalogv1.Record) {
 		}
 	}
 	rec.Releases, rec.Deleted = nil, true
+	setExpiry(rec, nil) // sites that have the image remove it
 }
 
 // commit computes the sum of rec, which has the next revision, and stores it as the record of its ref.
@@ -234,6 +235,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 		held.Target.GetDigest() != rec.Target.GetDigest()) {
 		m.forgetDeletions(RefOf(rec), "") // the listed deletion was of another target, or has been applied
 	}
+	m.forgetLapses(RefOf(rec))
 	m.put(rec)
 	m.moveTo(&catalogv1.Position{Epoch: m.position.Epoch, Revision: rec.Revision, Sum: rec.Sum,
 		Scope: m.position.Scope})

@@ -25,6 +25,9 @@ type Facts struct {
 	Announced bool
 	// Deletion is this site's deletion of the ref that the catalog lists, or nil.
 	Deletion *catalogv1.Deletion
+	// MayLapse means that a tag may stay deleted in this registry of headquarters, so that its record expires.
+	// LapsedElsewhere means that it does so in some registry of headquarters.
+	MayLapse, LapsedElsewhere bool
 	// DeletionReported means that the registry has reported that the tag was deleted. ImageDeleted means that the
 	// report also named the image of Theirs.
 	DeletionReported, ImageDeleted bool
@@ -128,7 +131,7 @@ func Decide(f Facts) Decision {
 	if f.Ours.Digest != "" {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
-	rules := []func(){d.overwritten, d.platforms, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared}
+	rules := []func(){d.overwritten, d.platforms, d.expiry, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
 	}
@@ -162,7 +165,9 @@ func (d *decider) pause(atLeast time.Duration) {
 }
 
 // live reports whether the tag should exist at this site.
-func (d *decider) live() bool { return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept }
+func (d *decider) live() bool {
+	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
+}
 
 // overwritten publishes a push that a delivery has replaced, before anything else changes the tag.
 func (d *decider) overwritten() {
@@ -197,7 +202,7 @@ func (d *decider) sweep() {
 
 // announced publishes nothing while the registry still shows what was there before a push.
 func (d *decider) announced() {
-	if d.Action.Publishes() && d.Announced {
+	if (d.Action.Publishes() || d.Action == Lapse) && d.Announced {
 		d.Next = Pause
 	}
 }
@@ -205,7 +210,7 @@ func (d *decider) announced() {
 // losses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
 // has lost its manifest, unless the registry is just deleting it.
 func (d *decider) losses() {
-	if !d.live() || d.Theirs.GetRevision() < d.BaseRevision {
+	if !d.live() || d.Theirs.GetRevision() < d.BaseRevision || d.Action == Lapse && d.Deletion.GetExpires() {
 		return
 	}
 	if d.Ours.Digest != "" {
@@ -214,7 +219,7 @@ func (d *decider) losses() {
 		}
 		return
 	}
-	deleted := d.Action == Unpublish || d.Action == Report || d.Action == Accept
+	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
 	if d.Action == Deliver || !deleted && !d.Incomplete {
 		return
 	}
@@ -227,7 +232,8 @@ func (d *decider) losses() {
 // intact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
 // deletions and older pushes. A new ref with a notification is a push in any case.
 func (d *decider) intact() {
-	if !d.Action.Publishes() || d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero() {
+	lists := d.Action == Lapse && !d.Deletion.GetExpires()
+	if !d.Action.Publishes() && !lists || d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero() {
 		return
 	}
 	if intact, answered := d.ask(IsIntact); answered && !intact {

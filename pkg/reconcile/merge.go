@@ -108,10 +108,12 @@ const (
 	Accept
 	// Foreign: the ref does not belong to the catalog; change nothing.
 	Foreign
+	// Lapse: the tag stays deleted in this registry of headquarters; list that, so that the record can expire.
+	Lapse
 )
 
 var actionNames = [...]string{"none", "adopt", "deliver", "publish", "unpublish", "remove", "trim", "conflict",
-	"report", "accept", "foreign"}
+	"report", "accept", "foreign", "lapse"}
 
 // String returns the name of the action.
 func (a Action) String() string {
@@ -150,6 +152,10 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  record is live and the tag is not kept
 //	    B = O exists, from a record                      trim
 //	    else                                             none       missing, or not from this site
+//	  record has expired
+//	    HQ, O was pushed since                           like a push, see below
+//	    O = T                                            none or adopt
+//	    else                                             none
 //	  O = T, B = T, same revision                        none
 //	  O = T, else                                        adopt      with referrers, if the record has some
 //	  no record, O −                                     none
@@ -217,6 +223,9 @@ func Merge(in Input) Verdict {
 			return verdict(Trim, "newer tags are kept")
 		}
 		return verdict(None, "newer tags are kept")
+	}
+	if catalog.Optional(t) {
+		return mergeExpired(in)
 	}
 	if in.Ours.Digest == catalog.TagDigest(t) {
 		return mergeEqual(in)

@@ -411,7 +411,7 @@ func (l *leadership) assign(slots []*slot) {
 // changesTarget reports whether a publish has another target than the publisher's group should have.
 func changesTarget(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	rec = catalog.Project(rec, p.GetGroup())
-	return rec == nil || rec.Deleted || rec.GetTarget().GetDigest() != p.GetTarget().GetDigest()
+	return rec == nil || rec.Deleted || catalog.Optional(rec) || rec.GetTarget().GetDigest() != p.GetTarget().GetDigest()
 }
 
 // isUnchanged reports whether a publish would leave a record as it is.

@@ -242,6 +242,7 @@ type Image struct {
 	Origin      string     `json:"origin"`
 	Referrers   uint32     `json:"referrers"`
 	Deleted     bool       `json:"deleted"`
+	Expired     bool       `json:"expired,omitempty"` // headquarters has deleted it, and sites that have it keep it
 	// Delivered is the number of sites that have the image, of the Sites that should have it. They are absent if that
 	// was not counted.
 	Delivered *uint32 `json:"delivered,omitempty"`
@@ -484,7 +485,7 @@ func ImageOf(r *adminv1.ImagesResponse) Image {
 	image := Image{
 		Ref: r.GetRef(), Digest: r.GetDigest(), Held: r.GetHeld(), MediaType: r.GetMediaType(), Size: r.GetSize(), Revision: r.GetRevision(),
 		PublishedAt: moment(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
-		Deleted: r.GetDeleted(), Sites: r.GetSites(),
+		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(),
 	}
 	if r.GetSites() > 0 {
 		image.Delivered = &r.Delivered

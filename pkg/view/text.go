@@ -135,6 +135,9 @@ func (d Images) Text(s Style) string {
 		if x.Delivered != nil {
 			sites = fmt.Sprintf("%d of %d", *x.Delivered, x.Sites)
 		}
+		if x.Expired {
+			sites, color = "expired", dim
+		}
 		rows = append(rows, []cell{
 			{text: x.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
 			number(count(x.Revision)), number(nonzero(uint64(x.Referrers))),

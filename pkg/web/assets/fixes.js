@@ -104,6 +104,8 @@ export const fixes = [
   ["set drift to repair in the configuration of all agents of %s, and restart them", "在 {0} 所有代理的配置中把 drift 设为 repair，并重启它们"],
   ["set drift to repair in the configuration of all agents of the group, and restart them", "在该组所有代理的配置中把 drift 设为 repair，并重启它们"],
   ["when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'", "一切符合预期后，用 fanoutctl harbor cutover 接管这些仓库"],
+  ["to deliver it again, push it, or run fanoutctl undo %s", "如需再次分发，请重新推送，或运行 fanoutctl undo {0}"],
+  ["to get it back there, run fanoutctl deletions restore %s", "如需在该处恢复，请运行 fanoutctl deletions restore {0}"],
   ["run fanoutctl deletions restore %s to get it back, or fanoutctl deletions allow %s to delete it everywhere", "运行 fanoutctl deletions restore {0} 恢复它，或运行 fanoutctl deletions allow {1} 在各处删除它"],
   // rollouts
   ["run fanoutctl why at an agent of headquarters, which knows more", "在总部的代理上运行 fanoutctl why，那里知道得更多"],

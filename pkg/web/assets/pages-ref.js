@@ -97,7 +97,7 @@ function matrix(sites, ref) {
     }))))));
 }
 
-const isWell = (x) => x.state === "delivered" || x.state === "unsubscribed";
+const isWell = (x) => x.state === "delivered" || x.state === "unsubscribed" || x.state === "expired";
 
 // notYet lists the sites that don't have the ref, with the reason.
 export function notYet(sites, ref) {

@@ -19,6 +19,8 @@ const zh = {
   "Drift": "有偏离",
   "Elected": "已当选根",
   "EpochAccepted": "已接受纪元",
+  "Expired": "已过期",
+  "ExpiredRemoved": "过期记录已移除",
   "Failed": "失败",
   "Frozen": "已冻结",
   "GivenBack": "已交还 Harbor 复制",

@@ -3,7 +3,7 @@
 // The order is that of pkg/agent (severity), with the states of a ref between those of a site.
 
 export const severity = {
-  witness: 0, unsubscribed: 0, delivered: 1, synced: 1, succeeded: 1, "rolled-back": 1, accepted: 2, held: 2, skipped: 2, offline: 3,
+  witness: 0, unsubscribed: 0, expired: 0, delivered: 1, synced: 1, succeeded: 1, "rolled-back": 1, accepted: 2, held: 2, skipped: 2, offline: 3,
   syncing: 3, delivering: 3, running: 3, staging: 3, soaking: 3, pending: 2, waiting: 4, behind: 4, unknown: 5, drifted: 6, unpublished: 7, degraded: 7, failed: 7, conflict: 8, unreachable: 9,
 };
 
@@ -39,7 +39,7 @@ const shapes = {
 };
 
 const special = {
-  held: "pause", paused: "pause", skipped: "none", unsubscribed: "none", unknown: "unknown", drifted: "drift", accepted: "drift", witness: "calm", offline: "unknown",
+  held: "pause", paused: "pause", skipped: "none", unsubscribed: "none", expired: "none", unknown: "unknown", drifted: "drift", accepted: "drift", witness: "calm", offline: "unknown",
 };
 
 export const shapeOf = (state) => shapes[special[state] || kindOf(state)];

@@ -36,6 +36,8 @@ func (s *Server) deletions(context.Context, *adminv1.DeletionsRequest, string) (
 		switch {
 		case d.GetRestore():
 			info.State = "restoring"
+		case d.GetExpires():
+			info.State = "expiring"
 		case d.GetHeld():
 			info.State = "held"
 		}

@@ -131,7 +131,7 @@ func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, actor string)
 	} else if done {
 		return nil, causes.ErrChanged // an earlier push was published first
 	}
-	if rec != nil && !rec.GetDeleted() && rec.GetTarget().GetDigest() == ours {
+	if rec != nil && !rec.GetDeleted() && !catalog.Expired(rec) && rec.GetTarget().GetDigest() == ours {
 		return rec, nil
 	}
 	v := reconcile.Merge(s.Parts.History.MergeInput(ref, rec, st, ours))
@@ -171,7 +171,9 @@ func (s *Server) publishElsewhere(
 			return err
 		}
 	}
-	if _, rec := s.Parts.Desired.Record(ref); rec != nil && !rec.GetDeleted() {
+	if raw, rec := s.Parts.Desired.Record(ref); catalog.Expired(raw) {
+		return overview.Expired(ref)
+	} else if rec != nil && !rec.GetDeleted() {
 		return s.followPublish(ctx, req, ref, rec, stream) // it is published already
 	}
 	return notFound
@@ -286,7 +288,7 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 			out.Delivered++
 		case "failed":
 			out.Failed++
-		case "drifted", "accepted", "held", refs.Unpublished: // nothing more will happen there
+		case "drifted", "accepted", "held", "expired", refs.Unpublished: // nothing more will happen there
 			out.Left++
 			left = true
 		}

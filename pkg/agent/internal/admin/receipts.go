@@ -35,3 +35,8 @@ func (s *Server) Receipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*a
 			return client.Receipts(peers.OnBehalf(ctx, actor), req)
 		})
 }
+
+// Unused implements adminv1.AdminServiceServer.
+func (s *Server) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*adminv1.UnusedResponse, error) {
+	return s.Parts.Expiry.Unused(ctx, req)
+}

@@ -25,6 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
@@ -72,6 +73,7 @@ type Parts struct {
 	Auditor   *audit.Auditor
 	Doctor    *diagnose.Doctor
 	Why       *diagnose.Why
+	Expiry    *expiry.Collector
 	History   *history.History
 	Issuer    *issuer.Issuer
 	Overview  *overview.Overview

@@ -136,7 +136,7 @@ func (p *Parts) describePending(site string, refs []catalog.Ref) *adminv1.Pendin
 		if at.GetState() == "unsubscribed" && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
 			overview.FillReported(at, pending)
 		}
-		if s := at.GetState(); s != "delivered" && s != "unsubscribed" || pending.GetReferrers() {
+		if s := at.GetState(); s != "delivered" && s != "unsubscribed" && s != "expired" || pending.GetReferrers() {
 			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
 				Trouble: pending.GetTrouble()})
 		}

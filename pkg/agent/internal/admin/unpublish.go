@@ -92,11 +92,12 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
 					"'fanoutctl images --all' lists them", ref, words.Days(s.Parts.Node.Catalog().HoldTime()))
 		}
-		if !catalog.Tombstone(rec) {
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
 				ref, s.Parts.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
+		rec = s.Parts.Desired.Project(rec) // an expired record may have releases
 		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}

@@ -80,7 +80,7 @@ func (x *Auditor) refsContaining(ctx context.Context, digest string) []*catalogv
 	var out []*catalogv1.Record
 	snap := x.Desired.Catalog()
 	for rec := range snap.Records() {
-		if !catalog.Tombstone(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
 			out = append(out, rec)
 		}
 	}

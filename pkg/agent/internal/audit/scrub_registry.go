@@ -71,7 +71,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 		}
 	}
 	for rec := range snap.Records() {
-		if !catalog.Tombstone(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
 			walk(rec)
 		}
 		if ctx.Err() != nil {

@@ -178,6 +178,9 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 		if f, err = v.check.check(ctx, rec, v.req.GetTagsOnly()); err != nil {
 			return f, err
 		}
+		if v.site.Desired.MayLack(v.site.Config.Site, raw) {
+			f.diffs = acceptExpired(f.diffs)
+		}
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {
 			switch p := v.site.Refs.Pending(catalog.RefOf(raw)); {
 			case p.GetDigest() != f.shown:
@@ -189,12 +192,24 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 			}
 		}
 	}
-	if v.req.GetTagsOnly() || len(raw.GetReleases()) == 0 {
+	if v.req.GetTagsOnly() || len(raw.GetReleases()) == 0 || catalog.Optional(raw) {
 		return f, nil
 	}
 	more, err := v.check.checkAhead(ctx, raw, rec)
 	f.diffs = append(f.diffs, more...)
 	return f, err
+}
+
+// acceptExpired returns the differences of an image that the registry need not have. A missing tag is none.
+func acceptExpired(diffs []local.Defect) (out []local.Defect) {
+	for _, d := range diffs {
+		if d.Kind == local.KindMissingTag || d.Kind == local.KindOtherDigest {
+			return nil
+		}
+		d.Accepted, d.Reason = true, d.Reason+"; it has expired, so it is not repaired"
+		out = append(out, d)
+	}
+	return out
 }
 
 func (v *verifying) progress(repairing bool, n, total uint64) error {

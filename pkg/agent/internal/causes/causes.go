@@ -45,6 +45,7 @@ const (
 	CauseUnheard      = "not-heard-of"
 	CauseUnsubscribed = "unsubscribed"
 	CauseNotKept      = "newer-tags-kept"
+	CauseExpired      = "expired"
 	causeWitness      = "witness"
 	CauseForeign      = "foreign-epoch"
 	CauseNoRoot       = "no-root"

@@ -37,6 +37,16 @@ func (x *Explainer) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble 
 		"set drift to repair in the configuration of all agents of "+x.Config.Group+", and restart them")
 }
 
+// Expired explains why a site need not have a tag. everywhere is false if only its own registry has deleted the tag.
+func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
+	if everywhere {
+		return New(CauseExpired, "headquarters has deleted the tag, so only the sites that have the image keep it",
+			fmt.Sprintf("to deliver it again, push it, or run fanoutctl undo %s", ref))
+	}
+	return New(CauseExpired, "that registry has deleted the tag, and other sites still get the image",
+		fmt.Sprintf("to get it back there, run fanoutctl deletions restore %s", ref))
+}
+
 // Shadow explains a tag that a site in shadow mode leaves as it is.
 func Shadow(would, why string) *treev1.Trouble {
 	return New(causeShadow, "the site is in shadow mode; otherwise it "+would+": "+why,

@@ -17,7 +17,7 @@ import (
 // is here already, that costs only a read of the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	raw, _ := dr.Desired.Record(ref)
-	if len(raw.GetReleases()) == 0 {
+	if len(raw.GetReleases()) == 0 || catalog.Optional(raw) {
 		dr.Refs.SetAhead(ref, 0)
 		return nil
 	}

@@ -80,7 +80,7 @@ func (dr *Deliverer) movingWith(raw *catalogv1.Record, rollout string, back bool
 	snap := dr.Desired.Catalog()
 	for rec := range snap.Records() {
 		ref := catalog.RefOf(rec)
-		if len(rec.GetReleases()) == 0 || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
+		if len(rec.GetReleases()) == 0 || catalog.Optional(rec) || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
 			continue
 		}
 		released := desired.ReleaseFor(rec, dr.Config.Group)

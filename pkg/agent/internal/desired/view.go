@@ -27,6 +27,9 @@ type View struct {
 	mu     sync.Mutex
 	keptOf *catalog.Snapshot
 	kept   *catalog.Newest // the tags that the group keeps in keptOf
+
+	expiryOf *catalog.Snapshot
+	expiry   *catalog.Expiry // for expiryOf
 }
 
 // New returns the view of the site with a configuration.

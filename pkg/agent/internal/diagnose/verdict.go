@@ -191,7 +191,7 @@ func (v *verdict) answer(last *adminv1.WhyHop) (string, string) {
 	switch last.GetState() {
 	case "witness":
 		return v.because(fmt.Sprintf("%s is a witness: it has no registry, so nothing is delivered to it.", site), t)
-	case "unsubscribed":
+	case "unsubscribed", "expired":
 		return v.because(fmt.Sprintf("%s is not delivered to %s: %s.", ref, site, t.GetSummary()), t)
 	case "unknown":
 		if s, above := v.silentGroup(); s != "" {

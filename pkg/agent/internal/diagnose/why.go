@@ -108,6 +108,8 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	switch {
 	case w.Registry == nil:
 		h.State, h.Trouble = "witness", causes.Witness()
+	case p == nil && !catalog.Tombstone(raw) && w.Desired.MayLack(w.Config.Site, raw):
+		w.compareRegistry(ctx, h, ref, rec)
 	case raw == nil, p == nil && !w.processed(ref, raw, rec):
 		w.waitHere(h)
 	case p != nil:
@@ -142,6 +144,11 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 	switch {
 	case err != nil:
 		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), words.Error(err)
+	case (shown == "" || shown != h.GetDigest()) && w.Desired.MayLack(w.Config.Site, rec):
+		h.State, h.Digest, h.Receipt, h.Trouble = "expired", shown, nil, causes.Expired(ref, catalog.Optional(rec))
+		if raw, _ := w.Desired.Record(ref); catalog.Tombstone(raw) {
+			h.Trouble.Mend = "" // there is nothing to undo
+		}
 	case shown != h.GetDigest():
 		h.Digest, h.Reason = shown, overview.DescribeChange(shown)
 		w.Compare(ref)
@@ -297,7 +304,7 @@ func setReported(
 		setPending(h, p)
 	}
 	h.State, h.Reason, h.Since, h.Digest = s.GetState(), s.GetReason(), s.GetSince(), s.GetDigest()
-	if c := s.GetTrouble().GetCause(); c == causes.CauseNoPlatform || c == causes.CauseForeign {
+	if c := s.GetTrouble().GetCause(); c == causes.CauseNoPlatform || c == causes.CauseExpired || c == causes.CauseForeign {
 		h.Trouble = s.GetTrouble()
 	}
 	if overview.IsSilent(sh) {

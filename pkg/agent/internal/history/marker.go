@@ -100,6 +100,12 @@ func (h *History) Intact(ctx context.Context) (bool, error) {
 	return shown == known.Confirmed || shown >= known.Intended, err
 }
 
+// HasMarker reports whether the registry had a marker at the last check, so that its loss would be noticed.
+func (h *History) HasMarker() bool {
+	var known Counts
+	return h.Store.ReadValue(h.MarkerKeyHere(), &known) == nil && known.Confirmed > 0
+}
+
 // readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
 func (h *History) readMarker(ctx context.Context) (known Counts, shown uint64, err error) {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {

@@ -91,7 +91,12 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 
 // carryOut carries out a verdict.
 func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) error {
+	if catalog.Optional(f.rec) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
+		return k.leaveExpired(f)
+	}
 	switch d.Action {
+	case reconcile.Lapse:
+		return k.lapse(ctx, f)
 	case reconcile.Publish:
 		return k.Publisher.PublishPush(ctx, f.ref, f.rec, f.ours, f.since)
 	case reconcile.Unpublish:

@@ -140,6 +140,12 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
 	delivered := st.Known && st.In(snap).BaseRevision == rec.GetRevision() && st.Intent == "" &&
 		f.Refs.HasAhead(raw) && st.HasPlatforms(rec, f.Desired.Platforms)
 	switch {
+	case catalog.Optional(raw):
+		f.Refs.Unkeep(ref)
+		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
+			f.Queue.Renew(work.KeyOf(ref))
+		}
+		f.Refs.Dismiss(ref, rec.GetRevision())
 	case !catalog.Tombstone(raw) && !f.Desired.KeepsIn(snap, ref):
 		if st.Known || err != nil {
 			f.Queue.Add(work.KeyOf(ref)) // it was delivered here, and may have to go
@@ -198,7 +204,7 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	}
 	if held > 0 && w.held == 0 {
 		f.Events.Warning("DeletionsHeld", "", "many tags vanished from this registry; their deletion waits for approval: "+
-			"see 'fanoutctl deletions list'")
+			"see 'fanoutctl deletions list' and publish.deleteLimit")
 		f.Logger.Warn("deletions are held", "count", held)
 	}
 	if held != w.held {

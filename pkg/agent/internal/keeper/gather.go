@@ -79,6 +79,7 @@ func (k *Keeper) gather(f *facts, ours string) {
 	if f.Shadow && f.rec != nil && ours == "" {
 		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
 	}
+	k.gatherLapse(f, snap)
 	if f.Shared {
 		roster := k.Node.Roster()
 		f.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head

@@ -14,7 +14,7 @@ import (
 // Agrees reports whether a worker would find nothing to do for a ref whose tag shows a digest, so that the
 // registry need not be asked for it.
 func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
-	if shown == "" || k.Refs.Pending(ref) != nil || k.Waits(ref) {
+	if shown == "" || k.Desired.Rests(ref) || k.Refs.Pending(ref) != nil || k.Waits(ref) {
 		return false, nil
 	}
 	f, err := k.recall(ref, work.Swept)
@@ -46,7 +46,7 @@ func (k *Keeper) Waits(ref catalog.Ref) bool {
 		return true
 	}
 	return announced || k.Refs.Repair(ref) > 0 || !k.Desired.Shadows(ref.Repository) && !k.Refs.HasAhead(raw) ||
-		k.Desired.Catalog().Deletion(ref, k.Config.Site) != nil
+		k.Desired.Catalog().Deletion(ref, k.Config.Site) != nil && !k.Desired.Rests(ref)
 }
 
 // Index notes where in the registry the content under a ref is, so that it can be mounted instead of sent.

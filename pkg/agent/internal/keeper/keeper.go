@@ -39,6 +39,7 @@ type History interface {
 	MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
 	Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool
 	Intact(context.Context) (bool, error)
+	HasMarker() bool
 	DeletionReported(rec *catalogv1.Record, shown bool) bool
 	LeftContent(context.Context, *catalogv1.Record) (bool, error)
 
@@ -67,6 +68,7 @@ type Deliverer interface {
 	MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error)
 	Freeze(ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time) error
 	FetchAhead(context.Context, catalog.Ref) error
+	HoldContent(context.Context, *catalogv1.Record) error
 }
 
 // Publisher changes the catalog. *publish.Publisher implements it.
@@ -81,6 +83,7 @@ type Publisher interface {
 	NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error)
 
 	PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error
+	ListLapse(context.Context, *catalogv1.Record) error
 	EndDeletion(context.Context, *catalogv1.Record) error
 	WithdrawDeletion(context.Context, catalog.Ref) error
 

@@ -29,7 +29,7 @@ func (k *Keeper) leaveUnread(f *facts, err error) error {
 	}
 	k.Refs.EndPublish(f.ref, catalog.TagDigest(f.rec))
 	publishedHere := k.Config.Headquarters() && f.rec.GetOrigin() == k.Config.Site // by an earlier version
-	if f.rec != nil && !publishedHere && !f.rec.GetDeleted() && k.Desired.Keeps(f.ref) {
+	if f.rec != nil && !publishedHere && !f.rec.GetDeleted() && !catalog.Optional(f.rec) && k.Desired.Keeps(f.ref) {
 		return err
 	}
 	k.markDone(f)

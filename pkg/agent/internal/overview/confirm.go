@@ -65,8 +65,10 @@ func (o *Overview) Confirm(ctx context.Context, watch bool, reported ...Reported
 	}
 }
 
-// asks reports whether a site should show a ref by its reports.
-func asks(s *adminv1.SiteRef) bool { return s.GetState() == "delivered" || s.GetState() == "held" }
+// asks reports whether a site should show a ref by its reports, or may still show it.
+func asks(s *adminv1.SiteRef) bool {
+	return s.GetState() == "delivered" || s.GetState() == "held" || s.GetState() == "expired"
+}
 
 func questionOf(rec *catalogv1.Record, s *adminv1.SiteRef) question {
 	return question{s.GetGroup(), s.GetSite(), catalog.RefOf(rec).String(), rec.GetRevision(), s.GetDigest()}
@@ -76,6 +78,11 @@ func questionOf(rec *catalogv1.Record, s *adminv1.SiteRef) question {
 func (o *Overview) correct(s *adminv1.SiteRef, raw *catalogv1.Record, r trust.Receipt) {
 	want := s.GetDigest()
 	switch {
+	case s.GetState() == "expired":
+		if s.Digest, s.Confirmed = shows(r), r.Asked; s.GetDigest() != "" && s.GetDigest() == s.GetWant() {
+			s.State, s.Trouble = "delivered", nil
+		}
+		return
 	case shows(r) == want:
 		s.Confirmed = r.Asked
 		return

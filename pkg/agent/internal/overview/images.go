@@ -52,12 +52,12 @@ func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record)
 				Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
 				MediaType: rec.GetTarget().GetMediaType(), Size: size(rec), Revision: rec.GetRevision(),
 				PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
-				Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(),
+				Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
 			}
 			if desired.HeldReason(raw, rec) != "" {
 				image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
 			}
-			if i < len(counts) && !image.GetDeleted() {
+			if i < len(counts) && !image.GetDeleted() && !image.GetExpired() {
 				image.Delivered, image.Sites = counts[i].delivered, counts[i].sites
 			}
 			images = append(images, image)
@@ -90,7 +90,7 @@ func (o *Overview) count(list []*catalogv1.Record, left *int) (out []count) {
 				continue
 			}
 			switch o.siteState(view, h, refs[i], rec, nil).GetState() {
-			case "unsubscribed":
+			case "unsubscribed", "expired":
 				continue
 			case "delivered":
 				c.delivered++

@@ -294,7 +294,7 @@ func (n meaning) tagged(text string) string {
 		return text
 	}
 	for _, rec := range Newest(n.snap.Repository(text)) {
-		if IsRelease(rec.GetTag()) && !rec.GetDeleted() {
+		if IsRelease(rec.GetTag()) && !rec.GetDeleted() && !catalog.Expired(rec) {
 			return catalog.RefOf(rec).String()
 		}
 	}
@@ -318,7 +318,7 @@ func (n meaning) lacked(text, at string) string {
 		group, _ = n.group(at) // site returns the error
 	}
 	list := slices.DeleteFunc(Newest(n.snap.Repository(text)), func(rec *catalogv1.Record) bool {
-		return !IsRelease(rec.GetTag()) || rec.GetDeleted()
+		return !IsRelease(rec.GetTag()) || rec.GetDeleted() || catalog.Expired(rec)
 	})
 	for part := range slices.Chunk(list, countBatch) {
 		refs := make([]catalog.Ref, len(part))

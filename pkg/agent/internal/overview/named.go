@@ -46,3 +46,10 @@ func NoSettings() error {
 func NotPublishable(ref catalog.Ref) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not in publish.repositories, or is excluded", ref)
 }
+
+// Expired is the error for a ref that can't be used, since it has expired.
+func Expired(ref catalog.Ref) error {
+	return status.Errorf(codes.FailedPrecondition,
+		"%s has expired, since the registries of headquarters have deleted it; push it again, or run 'fanoutctl undo %s'",
+		ref, ref)
+}

@@ -25,7 +25,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.Now(),
 		CutOff: o.CutOff(), NoRoot: o.WhyNoRoot()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
-	if desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
+	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
 		w.Held = newestRelease(rec)
 	}
 	view := o.Node.Health(ref)
@@ -40,7 +40,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	}
 	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
 	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
-	if !catalog.Tombstone(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
+	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(w.Sites, rec.GetOrigin())
 	}
 	return w
@@ -171,6 +171,9 @@ func (o *Overview) siteState(
 		}
 	case o.Node.OtherHistory(view.Group(h.GetGroup())):
 		s.State, s.Trouble = "unknown", OtherHistory(h.GetGroup())
+		s.Reason = s.GetTrouble().GetSummary()
+	case !catalog.Tombstone(raw) && o.Desired.MayLack(h.GetSite(), raw):
+		s.State, s.Trouble = "expired", causes.Expired(ref, catalog.Expired(raw))
 		s.Reason = s.GetTrouble().GetSummary()
 	case received && raw.GetRevision() < h.GetUnlistedBelow():
 		s.State = "unknown"

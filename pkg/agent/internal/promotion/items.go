@@ -86,6 +86,9 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 	if err != nil {
 		return nil, err
 	}
+	if catalog.Expired(rec) {
+		return nil, overview.Expired(ref)
+	}
 	shown := catalog.Project(rec, pl.Config.Group)
 	if digest == "" {
 		if shown.GetDeleted() {

@@ -34,7 +34,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 	d := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
 	case d == nil:
-		if err := p.listDeletion(ctx, ref, rec); err != nil {
+		if err := p.listDeletion(ctx, rec, false); err != nil {
 			return false, err
 		}
 		p.Queue.Later(work.KeyOf(ref), catalog.DeletionGrace)
@@ -43,7 +43,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 	case d.GetHeld():
 		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Cause: causes.DeletionWaits(ref),
 			Reason: "it vanished from this registry, with many others; its deletion waits for approval: " +
-				"see 'fanoutctl deletions list'"})
+				"see 'fanoutctl deletions list' and publish.deleteLimit"})
 		return true, nil
 	default:
 		passed := time.Since(d.GetNotedAt().AsTime())
@@ -60,7 +60,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		if errors.Is(err, catalog.ErrHeld) {
 			// A leader with a wrong clock may have listed the deletion. Then this lists it again, else it
 			// changes nothing.
-			if err := p.listDeletion(ctx, ref, rec); err != nil {
+			if err := p.listDeletion(ctx, rec, false); err != nil {
 				return false, err
 			}
 			p.Queue.Later(work.KeyOf(ref), catalog.DeletionGrace)
@@ -84,9 +84,16 @@ func graceLeft(passed time.Duration) time.Duration {
 	return max(0, catalog.DeletionGrace-passed)
 }
 
+// ListLapse lists that this registry has deleted the tag of a record, and that this is not propagated.
+func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error {
+	return p.listDeletion(ctx, rec, true)
+}
+
 // listDeletion lists the deletion of a ref at this site in the catalog, if it is not listed yet.
-func (p *Publisher) listDeletion(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
-	deletion := &catalogv1.NoteDeletion{Repository: ref.Repository, Tag: ref.Tag, Site: p.Config.Site, Expect: rec.GetRevision()}
+func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, expires bool) error {
+	ref := catalog.RefOf(rec)
+	deletion := &catalogv1.NoteDeletion{Repository: ref.Repository, Tag: ref.Tag, Site: p.Config.Site,
+		Expect: rec.GetRevision(), Expires: expires}
 	err := p.Node.Change(ctx, p.Actor(ref), &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}})
 	if errors.Is(err, catalog.ErrConflict) {
 		return causes.ErrChanged

@@ -204,7 +204,7 @@ func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
 func (p *Publisher) PublishReferrers(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
 ) (changed bool, unlisted []*catalogv1.Descriptor, err error) {
-	if rec.GetDeleted() {
+	if rec.GetDeleted() || catalog.Optional(rec) {
 		return false, nil, nil
 	}
 	defer func() { p.referrersPublished(ref, rec, err) }()

@@ -19,7 +19,7 @@ func (p *Publisher) manifestDeleted(ctx context.Context, repo, digest string) er
 	for raw := range p.Desired.Catalog().Repository(repo) {
 		rec := p.Desired.Project(raw)
 		ref, target := catalog.RefOf(rec), rec.GetTarget()
-		if rec.GetDeleted() || target.GetDigest() == digest {
+		if rec.GetDeleted() || catalog.Optional(rec) || target.GetDigest() == digest {
 			continue
 		}
 		if !p.Desired.Keeps(ref) || p.Refs.Pending(ref) != nil {

@@ -134,7 +134,7 @@ func (t *Table) WhileKept(ctx context.Context, ref catalog.Ref, deliver func(con
 			e.stop = nil
 		}
 	})
-	if !t.deps.Desired.Keeps(ref) {
+	if raw, _ := t.deps.Desired.Catalog().Get(ref); catalog.Optional(raw) || !t.deps.Desired.Keeps(ref) {
 		return causes.ErrChanged
 	}
 	if err := deliver(ctx); !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
@@ -208,7 +208,7 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
 // Accepted while foreign layers are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	raw, rec := t.deps.Desired.Record(ref)
-	staged := len(raw.GetReleases()) > 0 && t.deps.Desired.Keeps(ref)
+	staged := len(raw.GetReleases()) > 0 && !catalog.Optional(raw) && t.deps.Desired.Keeps(ref)
 	if staged && !t.HasAhead(raw) {
 		return
 	}

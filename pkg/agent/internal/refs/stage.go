@@ -57,7 +57,10 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 	freeze, _ := view.Frozen(raw)
 	frozen := freeze != nil && slices.Contains(raw.GetHistory(), digest)
 	kept := (current || frozen) && view.KeepsIn(snap, ref)
-	if kept && view.MovesTags(ref.Repository) {
+	if kept && !catalog.Expired(raw) && view.MovesTags(ref.Repository) {
+		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(raw) {
+			return Staged, nil
+		}
 		st, err := t.Stored(ref)
 		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest {
 			return Staged, err
@@ -75,6 +78,7 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 		return Wanted, nil
 	case catalog.Purges(raw, digest):
 		return Purged, nil
+	case catalog.Optional(raw): // no site has the image, so there is nothing to undo
 	case catalog.Tombstone(raw) && raw.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(raw)):
 		return Undoable, nil
 	}

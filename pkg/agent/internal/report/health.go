@@ -289,7 +289,7 @@ func (r *Health) setPendingProblem(
 	case h.GetStarting(): // the catalog may be out of date
 		return false
 	case r.Publisher.HeldDeletions() > 0:
-		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list'",
+		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list' and publish.deleteLimit",
 			r.Publisher.HeldDeletions())
 	case r.lostPushes() > 0:
 		h.State, h.Reason = "conflict", describeLost(r.lostPushes())

@@ -139,7 +139,7 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 		ref := catalog.RefOf(raw)
 		s.keepReferrers(ref)
 		why, requests := work.Swept, 1
-		if !raw.GetDeleted() && s.hasTurn(ref) {
+		if !raw.GetDeleted() && !catalog.Optional(raw) && s.hasTurn(ref) {
 			if s.probeReferrersAPI(ctx, raw); s.referrersAPI {
 				why, requests = work.SweptWhole, 3
 			}

@@ -219,7 +219,7 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, 
 	if err := s.pace.Wait(ctx, requests); err != nil {
 		return err
 	}
-	if tags != nil && !rec.GetDeleted() && s.hasTurn(ref) {
+	if tags != nil && !rec.GetDeleted() && !catalog.Optional(rec) && s.hasTurn(ref) {
 		if err := s.CheckPlatforms(ctx, rec); err != nil {
 			return err
 		}
@@ -231,15 +231,17 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, 
 // sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
 // should be missing and this site knows that.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
-	if s.judged(ref, "") {
+	if s.judged(ref, "") || s.Desired.Rests(ref) {
 		return nil
 	}
-	if !rec.GetDeleted() && s.Desired.Keeps(ref) {
+	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
 		s.missing = append(s.missing, work.KeyOf(ref))
 		return nil
 	}
 	st, err := s.Refs.Stored(ref)
 	switch {
+	case catalog.Optional(rec) && !st.Shows():
+		return err
 	case !rec.GetDeleted() && (err != nil || !st.Known):
 		return err // the group keeps newer tags, and this one was never here
 	case rec.GetDeleted() && st.Known && st.Base == "" && st.Intent == "" &&

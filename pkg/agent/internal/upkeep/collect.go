@@ -54,7 +54,7 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		return nil
 	}
 	for rec := range snap.Repository(repo) {
-		if catalog.Tombstone(rec) {
+		if catalog.Tombstone(rec) || catalog.Expired(rec) {
 			continue
 		}
 		for _, root := range desired.Roots(rec) {

@@ -1,0 +1,31 @@
+package desired
+
+import (
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// MayLack reports whether the registry of a site need not show a record: it has expired, or that registry of
+// headquarters has deleted the tag.
+func (v *View) MayLack(site string, rec *catalogv1.Record) bool {
+	return catalog.Optional(rec) || v.Catalog().Lapsed(catalog.RefOf(rec), site)
+}
+
+// Lasts reports whether a record must not expire. Only headquarters knows that.
+func (v *View) Lasts(raw *catalogv1.Record) bool {
+	snap := v.Catalog()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.expiryOf != snap {
+		v.expiryOf, v.expiry = snap, snap.Expiry()
+	}
+	return v.expiry.Lasts(raw)
+}
+
+// Rests reports whether this registry has deleted the tag of a record, and nothing is left to do about it.
+func (v *View) Rests(ref catalog.Ref) bool {
+	snap := v.Catalog()
+	raw, _ := snap.Get(ref)
+	return snap.Lapsed(ref, v.config.Site) && !v.Lasts(raw)
+}

@@ -1,0 +1,53 @@
+package keeper
+
+import (
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
+// look like retention, so its deletions are only reported.
+func (k *Keeper) gatherLapse(f *facts, snap *catalog.Snapshot) {
+	if !k.Config.Headquarters() || f.ours != "" || f.rec == nil || snap.Level() < catalog.LifecycleLevel {
+		return
+	}
+	f.MayLapse = k.History.HasMarker()
+	f.LapsedElsewhere = slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
+		return snap.Lapsed(f.ref, m.GetSite())
+	})
+}
+
+// lapse lists the deletion of a tag that stays deleted here. The image is held if its record must not expire, so that
+// other sites still get it.
+func (k *Keeper) lapse(ctx context.Context, f *facts) error {
+	if !f.Deletion.GetExpires() {
+		if err := k.Publisher.ListLapse(ctx, f.rec); err != nil {
+			return err
+		}
+	}
+	if k.Desired.Lasts(f.raw) {
+		if err := k.Deliverer.HoldContent(ctx, f.rec); err != nil {
+			k.Refs.Lack(f.ref, f.rec.GetRevision())
+			return err
+		}
+	}
+	k.markDone(f)
+	return nil
+}
+
+// leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
+func (k *Keeper) leaveExpired(f *facts) error {
+	if f.ours == "" && f.state.Shows() {
+		return k.Refs.Lost(f.rec, f.since)
+	}
+	if f.ours != "" && f.ours == catalog.TagDigest(f.rec) && !f.Unkept && (f.Distrusted || f.state.Base != f.ours ||
+		f.state.BaseRevision != f.rec.GetRevision()) {
+		return k.Refs.Delivered(f.rec, f.since)
+	}
+	k.markDone(f)
+	return nil
+}

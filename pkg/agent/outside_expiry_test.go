@@ -1,0 +1,135 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const quickSweeps = "sweep: {interval: 10s}\n"
+
+// retain deletes tags as a retention rule does: without a notification.
+func (s *site) retain(refs ...string) {
+	for _, ref := range refs {
+		repo, tag, _ := strings.Cut(ref, ":")
+		s.faulty.SetTag(repo, tag, "")
+	}
+}
+
+// record waits until a ref is live, expired or deleted in the site's catalog.
+func (s *site) record(ref, want string) {
+	s.t.Helper()
+	eventually(s.t, ref+" is "+want, func() error {
+		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{All: true})
+		got := "unknown"
+		for err == nil {
+			var m *adminv1.ImagesResponse
+			switch m, err = stream.Recv(); {
+			case m.GetRef() != ref:
+			case m.GetExpired():
+				got = "expired"
+			case m.GetDeleted():
+				got = "deleted"
+			default:
+				got = "live"
+			}
+		}
+		if got != want {
+			return errors.Join(fmt.Errorf("it is %s", got), err)
+		}
+		return nil
+	})
+}
+
+func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t,
+			spec{name: "a", group: "hq", fake: true, extra: quickSweeps},
+			spec{name: "b", group: "hq", fake: true, extra: quickSweeps},
+			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps},
+			spec{name: "c", group: "hq/p/c", fake: true, extra: quickSweeps})
+		a, b, p, c := sites["a"], sites["b"], sites["p"], sites["c"]
+		one, two := image(100, 1), image(100, 1)
+		a.quiet("app/web:1", a.push("app/web:1", one))
+		a.quiet("app/web:2", a.push("app/web:2", two))
+
+		a.retain("app/web:1", "app/web:2")
+		a.where("app/web:1", "a", inState("expired", "other sites still get"))
+		time.Sleep(20 * time.Second)
+		a.record("app/web:1", "live")
+		a.treeSays("a", "synced")
+		must(t, a.gone("app/web:1"))
+
+		b.retain("app/web:1", "app/web:2")
+		c.record("app/web:1", "expired")
+		c.record("app/web:2", "expired")
+		p.retain("app/web:1", "app/web:2") // drift.deleted is repair
+		time.Sleep(25 * time.Second)
+		must(t, p.gone("app/web:1"))
+		a.where("app/web:1", "p", inState("expired", "headquarters has deleted"))
+		a.where("app/web:1", "c", inState("delivered"))
+		why, err := ask[view.Why](a, "why?ref=app/web:1&site=p")
+		must(t, errors.Join(err, says(why.Answer, "headquarters has deleted")))
+		for name := range sites {
+			a.treeSays(name, "synced")
+		}
+
+		_, err = a.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"})
+		must(t, err)
+		a.quiet("app/web:1", one.Manifest.Digest)
+		b.push("app/web:2", two)
+		a.record("app/web:2", "live")
+		a.quiet("app/web:2", two.Manifest.Digest)
+
+		for _, s := range []*site{a, b} {
+			s.retain("app/web:2")
+		}
+		c.record("app/web:2", "expired")
+		_, err = a.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "app/web:2"})
+		must(t, err)
+		eventually(t, "an unpublished image goes", func() error { return c.gone("app/web:2") })
+	})
+}
+
+func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t,
+			spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
+			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps})
+		hq, p := sites["hq"], sites["p"]
+		first := hq.push("prod/web:1", image(100, 1)) // before the policy, so that it is the base
+		hq.quiet("prod/web:1", first)
+		hq.stage()
+		time.Sleep(15 * time.Second) // the marker is raised
+		hq.faulty.Wipe()
+		hq.shows("prod/web:1", first)
+		time.Sleep(15 * time.Second) // a sweep finds the tag after the loss, since work takes no virtual time
+		hq.quiet("prod/web:1", first)
+
+		hq.retain("prod/web:1")
+		hq.where("prod/web:1", "hq", inState("expired"))
+		time.Sleep(30 * time.Second)
+		hq.record("prod/web:1", "live")
+		hq.treeSays("hq", "synced")
+		must(t, hq.gone("prod/web:1"))
+		held := func() bool {
+			for _, digest := range hq.faulty.Tags() {
+				if digest == first {
+					return true
+				}
+			}
+			return false
+		}
+		if !held() {
+			t.Errorf("no tag holds the live release: %v", hq.faulty.Tags())
+		}
+		p.faulty.Wipe()
+		p.shows("prod/web:1", first)
+	})
+}

@@ -1,0 +1,178 @@
+package catalog
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A deletion that is not propagated is listed, too. When all registries of headquarters have deleted a tag, its
+// record expires. When no site has the image any more, the record becomes a tombstone.
+
+// Optional reports whether a record asks nothing of any site: it has expired, or has become a tombstone after
+// that. A site keeps the tag if it has it.
+func Optional(rec *catalogv1.Record) bool { return rec.GetLifecycle().GetExpiredAt() != nil }
+
+// Lapsed reports whether the registry of a site has deleted a tag that stays deleted there, although the record
+// has not expired. Only headquarters knows that.
+func (s *Snapshot) Lapsed(ref Ref, site string) bool {
+	d := s.Deletion(ref, site)
+	return d.GetExpires() && !d.GetRestore()
+}
+
+// Expiry decides which records of headquarters expire. It caches its results, and is not safe for concurrent use.
+type Expiry struct {
+	snap     *Snapshot
+	released map[string]map[string]bool // by repository, the digests of its live releases
+}
+
+// Expiry returns the rules of expiry for this state.
+func (s *Snapshot) Expiry() *Expiry {
+	return &Expiry{snap: s, released: map[string]map[string]bool{}}
+}
+
+// Lasts reports whether a record must not expire: it is a pin, shows a live release, or is a signature of either.
+func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
+	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needs(rec.Repository, signed) {
+		return true
+	}
+	live := x.liveReleases(rec.GetRepository())
+	return PinnedDigest(rec.GetTag()) != "" || x.unsettled(rec) ||
+		slices.ContainsFunc(Content(rec), func(t Target) bool { return live[t.Descriptor.GetDigest()] })
+}
+
+// needs reports whether an image is pinned, or a live release.
+func (x *Expiry) needs(repo, digest string) bool {
+	pin, ok := x.snap.get(PinRef(repo, digest))
+	return ok && !Tombstone(pin) || x.liveReleases(repo)[digest]
+}
+
+// unsettled reports whether a rollout moves the tag of a record, or can still move it back.
+func (x *Expiry) unsettled(rec *catalogv1.Record) bool {
+	return slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
+		r := x.snap.rollout(l.Rollout)
+		return r != nil && !r.Settled
+	})
+}
+
+// liveReleases returns the images of rollouts that have not settled. For a staged repository it adds the newest other
+// image of each group, which is the newest of all after a rollback.
+func (x *Expiry) liveReleases(repo string) map[string]bool {
+	if live, ok := x.released[repo]; ok {
+		return live
+	}
+	live, groups := map[string]bool{}, map[string]bool{"": true} // "" stands for the groups that show the base
+	var settled []*catalogv1.Record
+	for rec := range x.snap.Repository(repo) {
+		for _, l := range rec.Releases {
+			for _, g := range l.Groups {
+				groups[g] = true
+			}
+		}
+		if x.unsettled(rec) {
+			for _, t := range Content(rec) {
+				live[t.Descriptor.GetDigest()] = true
+			}
+		} else if isImage(rec) && !Tombstone(rec) && !Optional(rec) {
+			settled = append(settled, rec)
+		}
+	}
+	if x.snap.staged(repo) {
+		slices.SortFunc(settled, CompareAge)
+		for g := range groups {
+			if i := slices.IndexFunc(settled, func(rec *catalogv1.Record) bool { return shownDigest(rec, g) != "" }); i >= 0 {
+				live[shownDigest(settled[i], g)] = true
+			}
+		}
+	}
+	x.released[repo] = live
+	return live
+}
+
+// isImage reports whether a record is neither a signature nor a pin.
+func isImage(rec *catalogv1.Record) bool {
+	return SignedDigest(rec.Tag) == "" && PinnedDigest(rec.Tag) == ""
+}
+
+// Due reports whether a record expires now. Members that share a storage count as one registry.
+func (x *Expiry) Due(rec *catalogv1.Record) bool {
+	if rec == nil || Tombstone(rec) || Optional(rec) {
+		return false
+	}
+	members := x.snap.Members()
+	lapsed := func(m *catalogv1.Member) bool { return x.snap.Lapsed(RefOf(rec), m.Site) }
+	has := func(m *catalogv1.Member) bool {
+		shares := func(other *catalogv1.Member) bool { return m.Shared != "" && other.Shared == m.Shared && lapsed(other) }
+		return m.Incarnation != "" && m.RegistryType != "none" && !lapsed(m) && !slices.ContainsFunc(members, shares)
+	}
+	return slices.ContainsFunc(members, lapsed) && !slices.ContainsFunc(members, has) && !x.Lasts(rec)
+}
+
+// MayLeave reports whether a record has expired, and neither a pin nor a live release has its image.
+func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
+	return Expired(rec) &&
+		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needs(rec.Repository, t.Descriptor.GetDigest()) })
+}
+
+// At returns the record that has a revision, or nil.
+func (s *Snapshot) At(revision uint64) *catalogv1.Record {
+	for rec := range s.Since(revision - 1) {
+		if rec.Revision == revision {
+			return rec
+		}
+		break
+	}
+	return nil
+}
+
+// expire lets records expire, or leave the catalog.
+func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
+	if !m.founded {
+		return nil, refuse(ErrNotHeadquarters, "records expire at headquarters only")
+	}
+	if err := validateText(actor); err != nil {
+		return nil, err
+	}
+	now := &Snapshot{state: m.state} // nothing changes until the commit
+	x, e := now.Expiry(), m.edit(actor)
+	for _, revision := range c.GetRevisions() {
+		switch held := now.At(revision); {
+		case c.Unused && x.MayLeave(held):
+			rec := e.record(RefOf(held))
+			rec.Deleted, rec.Releases, rec.Referrers = true, nil, nil
+		case !c.Unused && x.Due(held):
+			rec := e.record(RefOf(held))
+			setExpiry(rec, m.now())
+			if rec.PushedAt == nil {
+				rec.PushedAt = held.PublishedAt // else the new revision would make it the newest image
+			}
+		}
+	}
+	if len(e.records) == 0 {
+		return nil, refuse(ErrUnchanged, "none of the records is due")
+	}
+	return e.commit(Ref{}), nil
+}
+
+// setExpiry sets when a record expired; nil: it has not.
+func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
+	if at == nil && !Optional(rec) {
+		return
+	}
+	l := &catalogv1.Lifecycle{}
+	proto.Merge(l, rec.Lifecycle)
+	l.ExpiredAt, rec.Lifecycle = at, l
+}
+
+// forgetLapses removes the deletions of a ref from the list that are not propagated. Each site decides again for a
+// new revision.
+func (m *Machine) forgetLapses(ref Ref) {
+	for _, d := range slices.Collect(m.deletionsOf(ref)) {
+		if d.Expires {
+			m.deletions.Delete(d)
+		}
+	}
+}

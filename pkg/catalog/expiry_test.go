@@ -1,0 +1,151 @@
+package catalog
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// retained is a headquarters with one registry and a witness.
+type retained struct {
+	*Machine
+	t   *testing.T
+	now time.Time
+}
+
+func newRetained(t *testing.T) *retained {
+	r := &retained{New(), t, time.Unix(1e9, 0)}
+	r.must(&catalogv1.Change{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e1"}}})
+	r.members = []*catalogv1.Member{
+		{Site: "a", Incarnation: "1", RegistryType: "oci"}, {Site: "w", Incarnation: "1", RegistryType: "none"}}
+	return r
+}
+
+func (r *retained) do(c *catalogv1.Change) error {
+	r.now = r.now.Add(time.Millisecond)
+	return r.Apply(&catalogv1.Command{Time: timestamppb.New(r.now), Level: LifecycleLevel, Changes: []*catalogv1.Change{c}})[0].Err
+}
+
+func (r *retained) must(c *catalogv1.Change) {
+	r.t.Helper()
+	if err := r.do(c); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *retained) record(ref Ref) *catalogv1.Record { rec, _ := r.get(ref); return rec }
+
+func numbered(n int) string { return fmt.Sprintf("sha256:%064x", n) }
+
+func (r *retained) push(ref Ref, n int) Ref {
+	r.t.Helper()
+	r.must(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
+		Revision: r.position.Revision + 1, Expect: r.record(ref).GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+		Group: "hq", Origin: "a", Target: &catalogv1.Descriptor{MediaType: "a/b", Digest: numbered(n), Size: 1}}}})
+	return ref
+}
+
+func (r *retained) note(ref Ref, expires bool) {
+	r.t.Helper()
+	r.must(&catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: &catalogv1.NoteDeletion{
+		Repository: ref.Repository, Tag: ref.Tag, Site: "a", Expect: r.record(ref).Revision, Expires: expires}}})
+}
+
+// expireAll proposes Expire for all records.
+func (r *retained) expireAll(unused bool) {
+	x := &catalogv1.Expire{Unused: unused}
+	for rec := range r.Snapshot().Records() {
+		x.Revisions = append(x.Revisions, rec.Revision)
+	}
+	_ = r.do(&catalogv1.Change{Kind: &catalogv1.Change_Expire{Expire: x}}) // it is refused if none is due
+}
+
+func (r *retained) held() (n int) {
+	for d := range r.Snapshot().AllDeletions() {
+		n += b2i(d.Held)
+	}
+	return n
+}
+
+func TestExpire_ThousandTagsAreNotHeld(t *testing.T) {
+	r := newRetained(t)
+	for n := range 1000 {
+		r.note(r.push(Ref{fmt.Sprint("app/", n%20), fmt.Sprint(n)}, n), true)
+	}
+	kept := r.push(Ref{"app/0", "kept"}, 1000)
+	if r.held() > 0 {
+		t.Errorf("%d deletions are held", r.held())
+	}
+	r.expireAll(false)
+	if r.deletions.Len() > 0 || Expired(r.record(kept)) || !Expired(r.record(Ref{"app/0", "0"})) {
+		t.Errorf("%d deletions are left, and the kept record is %v", r.deletions.Len(), r.record(kept))
+	}
+	if CompareAge(r.record(kept), r.record(Ref{"app/0", "0"})) > 0 {
+		t.Error("its expiry has made an image the newest")
+	}
+	r.expireAll(true)
+	if r.live != 1 {
+		t.Errorf("%d records are no tombstones, want 1", r.live)
+	}
+}
+
+func TestExpire_PinsAndLiveReleasesLast(t *testing.T) {
+	r := newRetained(t)
+	signature := func(n int) Ref { return Ref{"prod/web", SignatureTags(numbered(n))[0]} }
+	old, pinned, live := r.push(Ref{"prod/web", "1"}, 1), r.push(Ref{"prod/web", "2"}, 2), r.push(Ref{"prod/web", "3"}, 3)
+	pin := r.push(PinRef("prod/web", numbered(2)), 2)
+	r.policies = []*catalogv1.Policy{{Name: "p", Repositories: []string{"prod/**"}, Delivery: DeliveryStaged}}
+	skipped, next := r.push(Ref{"prod/web", "4"}, 4), r.push(Ref{"prod/web", "5"}, 5) // for headquarters only
+	want := map[Ref]bool{old: true, pinned: true, skipped: true, live: false, next: false, pin: false,
+		r.push(signature(1), 11): true, r.push(signature(2), 12): false, r.push(signature(3), 13): false}
+	for ref := range want {
+		r.note(ref, true)
+	}
+	r.expireAll(false)
+	for ref, expired := range want {
+		if Expired(r.record(ref)) != expired {
+			t.Errorf("%s: expired is %t", ref, !expired)
+		}
+	}
+	r.expireAll(true)
+	if !Tombstone(r.record(old)) || !Tombstone(r.record(skipped)) || Tombstone(r.record(pinned)) {
+		t.Errorf("only what has no pin must leave: %v, %v, %v", r.record(old), r.record(skipped), r.record(pinned))
+	}
+	r.policies = nil
+	if r.expireAll(false); !Expired(r.record(live)) {
+		t.Error("a release that is no longer live has not expired")
+	}
+}
+
+func TestNoteDeletion_Limit(t *testing.T) {
+	for _, c := range []struct {
+		name              string
+		limit             uint32
+		old, newest, held int
+	}{
+		{"the default", 0, 10, 0, 0},
+		{"above the default", 0, 11, 0, 11},
+		{"a higher limit", 30, 26, 4, 0},
+		{"above a higher limit", 30, 31, 0, 31},
+		{"the newest of many repositories", 1000, 3, 5, 8},
+	} {
+		r := newRetained(t)
+		r.settings = &catalogv1.GroupSettings{Publish: &catalogv1.PublishSettings{DeleteLimit: c.limit}}
+		for n := range 80 {
+			r.push(Ref{fmt.Sprint("app/", n%40), fmt.Sprint(n / 40)}, n)
+		}
+		for n := range c.newest {
+			r.note(Ref{fmt.Sprint("app/", n), "1"}, false)
+		}
+		for n := range c.old {
+			r.note(Ref{fmt.Sprint("app/", 39-n), "0"}, false)
+		}
+		if r.held() != c.held {
+			t.Errorf("%s: %d deletions are held, want %d", c.name, r.held(), c.held)
+		}
+	}
+}

@@ -1,0 +1,65 @@
+package store
+
+import (
+	"fmt"
+	"strings"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+// Place is an entry of the index of what the own registry has.
+type Place struct {
+	Repository, Digest string
+	Manifest           bool // else a blob
+}
+
+// Stored returns a digest in the form in which the store lists it. That differs only for SHA-512.
+func Stored(digest string) string {
+	k, _ := parseDigest(digest)
+	return k.String()
+}
+
+// Places returns up to limit entries of the index in a fixed order, without the digests that are in use. It starts at
+// a digest, or at the beginning if that is empty. inUse must not use the store.
+func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (places []Place, err error) {
+	start, _ := parseDigest(from)
+	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
+		places = nil
+		c := tx.Bucket(bucketBlobs).Cursor()
+		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
+			repo, _, marked := strings.Cut(string(k[len(start):]), markSign)
+			p := Place{Repository: repo, Digest: key(k).String(), Manifest: marked}
+			if !inUse(p.Digest) && (len(places) == 0 || places[len(places)-1] != p) {
+				places = append(places, p)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("reading the index: %w", err)
+	}
+	return places, nil
+}
+
+// DropManifests removes the manifests that are neither in use nor in the index. inUse must not use the store.
+func (s *Store) DropManifests(inUse func(digest string) bool) error {
+	err := s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
+		var unused []key
+		c := tx.Bucket(bucketManifestUse).Cursor()
+		for k, _ := c.First(); len(k) == len(key{}); k, _ = c.Next() {
+			if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
+				unused = append(unused, key(k))
+			}
+		}
+		for _, k := range unused {
+			if err := (manifestTx{tx}).remove(k); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("dropping manifests: %w", err)
+	}
+	return nil
+}
