@@ -134,7 +134,7 @@ func TestHarborSetup(t *testing.T) {
 	theirs := harbortest.HookPolicy{ID: 9, Name: "theirs", Targets: []harbortest.HookTarget{{Type: "http", Address: "http://127.0.0.1:1"}}}
 	h.SetWebhooks("app", append(h.Webhooks("app"), theirs)...)
 	changes(h)
-	if r := setup(0, "--remove", "--dry-run"); len(changes(h)) > 0 || !strings.Contains(r.out, "would be removed in app, web") {
+	if r := setup(0, "--remove", "--dry-run"); len(changes(h)) > 0 || !strings.Contains(r.out, "would be removed in app, fanout, web") {
 		t.Errorf("--remove --dry-run: %s", r.out)
 	}
 	r = setup(0, "--remove")

@@ -2,6 +2,8 @@ package harbor
 
 import (
 	"context"
+	"fmt"
+	"net/http"
 	"net/url"
 )
 
@@ -25,4 +27,50 @@ func (c *Client) Projects(ctx context.Context) ([]Project, error) {
 		}
 	}
 	return out, nil
+}
+
+// CreatePrivateProject creates a project that is private and has no quota.
+func (c *Client) CreatePrivateProject(ctx context.Context, name string) error {
+	body := map[string]any{"project_name": name, "storage_limit": -1, "metadata": map[string]string{"public": "false"}}
+	_, err := c.call(ctx, http.MethodPost, "/projects", body, nil)
+	return err
+}
+
+// MakePrivate makes a project private.
+func (c *Client) MakePrivate(ctx context.Context, p Project) error {
+	body := map[string]any{"metadata": map[string]string{"public": "false"}}
+	_, err := c.call(ctx, http.MethodPut, fmt.Sprintf("/projects/%d", p.ID), body, nil)
+	return err
+}
+
+// HasQuota reports whether the storage of a project is limited, as far as the account may see that.
+func (c *Client) HasQuota(ctx context.Context, p Project) (bool, error) {
+	var summary struct {
+		Quota struct{ Hard struct{ Storage int64 } }
+	}
+	_, err := c.call(ctx, http.MethodGet, fmt.Sprintf("/projects/%d/summary", p.ID), nil, &summary)
+	return summary.Quota.Hard.Storage > 0, err
+}
+
+// RemoveQuota lets a project use any amount of storage.
+func (c *Client) RemoveQuota(ctx context.Context, p Project) error {
+	query := url.Values{"reference": {"project"}, "reference_id": {fmt.Sprint(p.ID)}}
+	quotas, err := all(list[struct{ ID int64 }](ctx, c, "/quotas", query))
+	if err != nil || len(quotas) == 0 {
+		return err
+	}
+	body := map[string]any{"hard": map[string]int{"storage": -1}}
+	_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("/quotas/%d", quotas[0].ID), body, nil)
+	return err
+}
+
+// SomeRepositories returns the names of up to 100 repositories of a project, each with the project's name.
+func (c *Client) SomeRepositories(ctx context.Context, p Project) (names []string, err error) {
+	var page []struct{ Name string }
+	path := fmt.Sprintf("/projects/%s/repositories?page_size=%d", url.PathEscape(p.Name), pageSize)
+	_, err = c.call(ctx, http.MethodGet, path, nil, &page)
+	for _, r := range page {
+		names = append(names, r.Name)
+	}
+	return names, err
 }

@@ -32,10 +32,12 @@ func AgentRights(webhooks bool) []Right {
 		{false, "repository", "pull", "read images"},
 		{false, "repository", "push", "deliver images"},
 		// Harbor requires this right for every DELETE below /v2/, also for that of an upload.
-		{false, "repository", "delete", "cancel uploads, whose files would stay for a week"},
-		{false, "artifact", "list", "compare a whole repository with one request"},
+		{false, "repository", "delete", "remove purged images, and cancel uploads, whose files would stay for a week"},
+		{false, "artifact", "list", "compare a whole repository with one request, and see when its tags were pushed"},
 		{false, "artifact", "read", "see what a tag shows if Harbor forbids to pull the image"},
 		{false, "tag", "delete", "delete what headquarters deletes"},
+		{false, "tag-retention", "read", "name retention rules that work against fanout"},
+		{false, "immutable-tag", "list", "name rules for immutable tags that work against fanout"},
 	}
 	if webhooks {
 		rights = append(rights,

@@ -50,7 +50,7 @@ var grantable = []right{
 	{false, "project", "read"}, {false, "quota", "read"}, {false, "repository", "pull"}, {false, "repository", "push"},
 	{false, "repository", "delete"}, {false, "artifact", "list"}, {false, "artifact", "read"}, {false, "tag", "delete"},
 	{false, "tag", "create"}, {false, "notification-policy", "list"}, {false, "notification-policy", "create"},
-	{false, "notification-policy", "update"},
+	{false, "notification-policy", "update"}, {false, "tag-retention", "read"}, {false, "immutable-tag", "list"},
 }
 
 // rights returns what the account may do. h.mu is held.

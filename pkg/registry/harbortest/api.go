@@ -28,6 +28,7 @@ func (h *Harbor) api(w http.ResponseWriter, r *http.Request) {
 	case p == "projects" && r.Method == http.MethodGet:
 		h.listProjects(w, r, known)
 	case h.serveReplication(w, r, p, known):
+	case h.serveProjectSettings(w, r, strings.Split(p, "/"), known):
 	case !known && r.Method != http.MethodGet:
 		fail(w, http.StatusUnauthorized, "UNAUTHORIZED", "unauthorized")
 	case p == "projects" && r.Method == http.MethodHead:
@@ -79,6 +80,7 @@ func (h *Harbor) project(w http.ResponseWriter, r *http.Request, name string, kn
 func (h *Harbor) summary(w http.ResponseWriter, r *http.Request, project string, known bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	project = h.projectNamed(project)
 	p := h.projects[project]
 	switch {
 	case !known:
@@ -92,7 +94,7 @@ func (h *Harbor) summary(w http.ResponseWriter, r *http.Request, project string,
 		return
 	}
 	out := map[string]any{"repo_count": 0}
-	if !h.knobs.NoQuotaRight {
+	if !h.knobs.NoQuotaRight || h.administrates(r) {
 		used := 0
 		for _, n := range h.sizes(project) {
 			used += n
@@ -122,7 +124,7 @@ func (h *Harbor) makeProject(w http.ResponseWriter, r *http.Request) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case h.knobs.NoProjectRight && !h.knobs.before(10, 0): // earlier ones act as with their default: everybody may
+	case h.knobs.NoProjectRight && !h.administrates(r) && !h.knobs.before(10, 0): // earlier ones act as with their default: everybody may
 		fail(w, http.StatusForbidden, "FORBIDDEN", "Only system level robot can create project")
 	case h.projects[in.Name] != nil:
 		fail(w, http.StatusConflict, "CONFLICT", fmt.Sprintf("The project named %s already exists", in.Name))

@@ -193,6 +193,7 @@ type Harbor struct {
 	account    account
 	others     []*another // robot accounts
 	projectIDs map[string]int64
+	retention  map[string]string // the rules of projects, in JSON
 	// replication has the rules.
 	replication replication
 	lastRepo    int // the ID of the newest repository

@@ -69,6 +69,9 @@ func (h *Harbor) listProjects(w http.ResponseWriter, r *http.Request, known bool
 func (h *Harbor) describeProject(name string) map[string]any {
 	metadata := map[string]string{"public": "false"}
 	maps.Copy(metadata, h.projects[name].Metadata)
+	if h.retention[name] != "" {
+		metadata["retention_id"] = fmt.Sprint(h.projectID(name))
+	}
 	out := map[string]any{"name": name, "project_id": h.projectID(name), "metadata": metadata}
 	if h.projects[name].Proxy {
 		out["registry_id"] = 1

@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/service"
+	"github.com/fanout-io/fanout/internal/tagrules"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -57,6 +58,14 @@ type Harbor interface {
 	UpdateRobot(ctx context.Context, r *harbor.Robot) error
 	RenewSecret(ctx context.Context, r *harbor.Robot) (string, error)
 	DeleteRobot(ctx context.Context, r *harbor.Robot) error
+
+	tagrules.Harbor
+	ProjectDetails(ctx context.Context) ([]harbor.ProjectDetails, error)
+	SomeRepositories(ctx context.Context, p harbor.Project) ([]string, error)
+	HasQuota(ctx context.Context, p harbor.Project) (bool, error)
+	CreatePrivateProject(ctx context.Context, name string) error
+	MakePrivate(ctx context.Context, p harbor.Project) error
+	RemoveQuota(ctx context.Context, p harbor.Project) error
 
 	Projects(ctx context.Context) ([]harbor.Project, error)
 	WebhookSecret(ctx context.Context, projects []harbor.Project, address string) (string, error)
@@ -166,6 +175,7 @@ func (s *Setup) Run(ctx context.Context, h Harbor) (doc *view.HarborSetup, err e
 	if err := s.setUpAccount(ctx); err != nil {
 		return nil, err
 	}
+	s.setUpProjects(ctx)
 	err = s.connectAgent(ctx)
 	s.doc.Settings = describe(s.want.missing(s.agent.config))
 	return &s.doc, err

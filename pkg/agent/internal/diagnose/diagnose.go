@@ -157,6 +157,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	if d.Registry != nil {
 		checks = append(checks, d.CheckRights(ctx)...)
 		checks = append(checks, d.CheckMissing(ctx)...)
+		checks = append(checks, d.checkTagRules(ctx)...)
 		checks = append(append(checks, d.CheckNotifications(ctx)...), d.CheckSweep())
 		if d.Config.Headquarters() {
 			checks = append(checks, d.CheckExisting(), d.CheckPushes())

@@ -1,0 +1,133 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/tagrules"
+	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	rulesInHarbor = "registry: rules in Harbor"
+	// rulesTimeout bounds reading the rules of all projects.
+	rulesTimeout = 10 * time.Second
+	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
+	maxFindings, maxLatent = 10, 2
+)
+
+// checkTagRules names the rules for retention and immutable tags that work against this agent.
+func (d *Doctor) checkTagRules(ctx context.Context) []Check {
+	ctx, cancel := context.WithTimeout(ctx, rulesTimeout)
+	defer cancel()
+	client, err := d.Webhooks.Harbor()
+	if client == nil || err != nil {
+		return nil // CheckHarbor reports the error
+	}
+	var findings []tagrules.Finding
+	projects, err := client.ProjectDetails(ctx)
+	if err == nil {
+		findings, err = tagrules.Examine(ctx, client, d.Config, projects, d.usage())
+	}
+	var out []Check
+	var latent []string
+	for _, f := range findings {
+		if text := "in " + f.Where() + ", " + f.Problem; !f.Latent {
+			out = append(out, Warn(rulesInHarbor, text, f.Fix))
+		} else if len(latent) < maxLatent {
+			latent = append(latent, text+": "+f.Fix)
+		}
+	}
+	if more := len(out) - maxFindings; more > 0 {
+		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+words.Count(more, "further problem"),
+			"change the rules above, and run doctor again"))
+	}
+	refusal := new(harbor.Error)
+	switch {
+	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
+		return append(out, Unknown(rulesInHarbor, "the account may not read them, so a rule can delete images unnoticed; "+
+			asAdministrator+d.Explainer.HarborSetup(false)))
+	case err != nil:
+		return append(out, Unknown(rulesInHarbor, "not all of them were read: "+words.Error(err)))
+	case len(out) > 0:
+		return out
+	}
+	detail := "no rule for retention or immutable tags works against the agent"
+	if len(latent) > 0 {
+		detail += " now. Before you pin or purge an image, note that " + strings.Join(latent, "; ")
+	}
+	return []Check{ok(rulesInHarbor, detail)}
+}
+
+// usage returns what this site keeps in each repository, by the names in its registry.
+func (d *Doctor) usage() tagrules.Usage {
+	snap, records := d.Desired.Catalog(), map[string][]*catalogv1.Record{}
+	for raw := range snap.Records() {
+		if !catalog.Tombstone(raw) && catalog.SignedDigest(raw.GetTag()) == "" && d.Desired.KeepsIn(snap, catalog.RefOf(raw)) {
+			records[raw.GetRepository()] = append(records[raw.GetRepository()], raw)
+		}
+	}
+	held := d.holdTags()
+	used := tagrules.Usage{}
+	for _, repo := range slices.Sorted(maps.Keys(records)) {
+		r := describeRepository(records[repo], d.Config.Group)
+		r.Name, r.Holds = d.Explainer.Names.Rules.Name(repo), held[repo]
+		r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
+		used.Add(r)
+	}
+	return used
+}
+
+// holdTags returns the teams' repositories that have tags of holds.
+func (d *Doctor) holdTags() map[string]bool {
+	holds, _ := d.Registry.Holds() // other checks report a store that fails
+	repositories := map[string]bool{}
+	for hold := range holds {
+		repo, _, _ := strings.Cut(hold, "@")
+		repositories[repo] = true
+	}
+	return repositories
+}
+
+// describeRepository returns the images, moving tags and pins that a group has of the records of a repository.
+func describeRepository(records []*catalogv1.Record, group string) (r tagrules.Repository) {
+	slices.SortFunc(records, catalog.CompareAge)
+	place := map[string]int{} // of a digest in r.Images
+	var pins []*catalogv1.Record
+	var newest time.Time
+	for _, rec := range records {
+		digest := catalog.ShownBy(rec, group)
+		if catalog.PinnedDigest(rec.GetTag()) != "" {
+			pins = append(pins, rec)
+			continue
+		}
+		if digest == "" || catalog.Expired(rec) {
+			continue
+		}
+		if len(r.Images) == 0 {
+			newest = rec.GetPublishedAt().AsTime()
+		}
+		if _, known := place[digest]; !known {
+			place[digest], r.Images = len(r.Images), append(r.Images, nil)
+		}
+		r.Images[place[digest]] = append(r.Images[place[digest]], rec.GetTag())
+		if len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
+			r.Moving = append(r.Moving, rec.GetTag())
+		}
+	}
+	r.Pins = len(pins) > 0
+	for _, pin := range pins {
+		if place[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newest) {
+			r.Redated++
+		}
+	}
+	return r
+}
