@@ -283,6 +283,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.Registry != nil {
 		g.Go(func() error { a.monitor.Run(gctx); return nil })
 		g.Go(func() error { a.sweeper.Run(gctx); return nil })
+		g.Go(func() error { a.sweeper.WatchRecent(gctx); return nil })
 		g.Go(func() error { a.history.KeepMarker(gctx); return nil })
 		g.Go(func() error { a.webhooks.Run(gctx); return nil })
 		g.Go(func() error { a.auditor.ScrubForever(gctx); return nil })

@@ -45,6 +45,31 @@ func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error
 	return states, nil
 }
 
+// RecentRepository is a repository of a Harbor. Its value changes like the text of RepositoryStates.
+type RecentRepository struct {
+	Name    string `json:"name"`
+	Updated string `json:"update_time"`
+	Pulls   int64  `json:"pull_count"`
+}
+
+// RecentRepositories returns the repositories of a Harbor that changed or were pulled last, with one request. It
+// shows changes only where RepositoryStates is supported.
+func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepository, err error) {
+	if !c.harbor {
+		return nil, fmt.Errorf("list what changed: %w", ErrUnsupported)
+	}
+	in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+	for r, err := range apiPages[RecentRepository](ctx, c, in, url.Values{"sort": {"-update_time"}}) {
+		if err != nil {
+			return nil, err
+		}
+		if list = append(list, r); len(list) == harborPageSize {
+			break
+		}
+	}
+	return list, nil
+}
+
 // checkShowsChanges returns ErrUnsupported for a Harbor that is too old for RepositoryStates. Harbor tells
 // its version only to accounts that it knows. So this also finds wrong credentials, for which Harbor would
 // list nothing but public repositories.

@@ -58,6 +58,9 @@ func (h *Harbor) listRepositories(w http.ResponseWriter, r *http.Request, known 
 		}
 	}
 	slices.SortFunc(out, func(a, b entry) int { return cmp.Compare(a.ID, b.ID) })
+	if r.URL.Query().Get("sort") == "-update_time" {
+		slices.SortStableFunc(out, func(a, b entry) int { return cmp.Compare(b.Updated, a.Updated) })
+	}
 	writePage(w, r, out)
 }
 

@@ -92,6 +92,7 @@ func (s *Sweeper) readStates(ctx context.Context) {
 	s.compareSettings()
 	c.states = map[string]string{}
 	found, err := s.Registry.RepositoryStates(ctx)
+	s.showsChanges.Store(err == nil)
 	if err != nil {
 		if !errors.Is(err, registry.ErrUnsupported) {
 			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)

@@ -125,6 +125,8 @@ type Sweeper struct {
 	lists sync.WaitGroup
 	// comparing is the step of the last urgent sweep.
 	comparing atomic.Int32
+	// showsChanges: the last sweep found a Harbor whose list of repositories shows changes.
+	showsChanges atomic.Bool
 	// number of this sweep.
 	number uint32
 	// requests of the last sweep, and of the last whole one.
