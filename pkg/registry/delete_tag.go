@@ -62,6 +62,17 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	return nil
 }
 
+// DeleteManifest deletes a manifest by its digest, together with all its tags.
+func (c *Client) DeleteManifest(ctx context.Context, repo, digest string) error {
+	if err := checkReference(repo, digest); err != nil {
+		return err
+	}
+	if !ValidDigest(digest) {
+		return fmt.Errorf("delete manifest %s:%s: a tag is not a digest: %w", repo, digest, ErrInvalid)
+	}
+	return c.deleteManifest(ctx, repo, digest)
+}
+
 func (c *Client) deletion(op Operation, repo, reference string) call {
 	return call{
 		op: op, repo: repo, ref: reference, method: http.MethodDelete,

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -23,7 +24,7 @@ import (
 // deleted because of it. What the catalog has is delivered again, and other tags are left alone.
 //
 // Invariant: a counter is stored before it is put. So the registry never shows one that this site does not
-// know, unless this site's own data are from a backup.
+// know, unless this site's own data are from a backup. In Harbor, steps stand in for most raises: see marker_steps.go.
 
 const (
 	// markerDelay is the time between a change and the raise of the counter, and markerEvery the least time
@@ -32,17 +33,23 @@ const (
 	markerEvery = 10 * time.Second
 
 	counterLabel = "io.fanout.counter"
+	siteLabel    = "io.fanout.site"
 )
 
 // Counts has the counters of the marker that this site knows.
 type Counts struct {
 	// Confirmed was last seen in the registry; 0: there was no marker. Intended may have been put since.
 	Confirmed, Intended uint64
+	// Removed is the counter up to which old markers were removed, and Earlier that up to which an earlier version put
+	// them.
+	Removed, Earlier uint64 `json:",omitempty"`
+	Steps            Steps  `json:",omitzero"`
 }
 
 // Marker has the state of this registry's marker, and whether the registry is trusted.
 type Marker struct {
-	io wait.Lock // held while the marker is read or put
+	io      wait.Lock // held while the marker is read or put
+	earlier uint64    // the last counter that was seen in the form of an earlier version; guarded by io
 
 	mu       sync.Mutex
 	distrust Distrust
@@ -97,7 +104,11 @@ func (h *History) Intact(ctx context.Context) (bool, error) {
 	}
 	defer h.marker.io.Unlock()
 	known, shown, err := h.readMarker(ctx)
-	return shown == known.Confirmed || shown >= known.Intended, err
+	if err != nil || shown != known.Confirmed {
+		return shown >= known.Intended, err
+	}
+	lost, err := h.lostStep(ctx, known)
+	return !lost, err
 }
 
 // HasMarker reports whether the registry had a marker at the last check, so that its loss would be noticed.
@@ -122,17 +133,28 @@ func (h *History) readMarker(ctx context.Context) (known Counts, shown uint64, e
 // compareMarker is CheckMarker for a caller that holds marker.io.
 func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	known, shown, err := h.readMarker(ctx)
-	switch {
-	case err != nil, shown == known.Confirmed:
+	if err != nil {
 		return false, err
+	}
+	next := known
+	next.Confirmed, next.Steps = shown, Steps{}
+	var what string
+	switch {
+	case shown == known.Confirmed:
+		if lost, err := h.lostStep(ctx, known); !lost {
+			return false, err
+		}
+		what = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", shown)
 	case shown >= known.Intended:
 		// The put before a crash has happened, or this site's data are from a backup. It continues from
 		// there.
-		return false, h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: shown})
-	}
-	what := fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
-	if shown == 0 {
+		next.Intended = shown
+		return false, h.Store.WriteValue(h.MarkerKeyHere(), next)
+	case shown == 0:
 		what = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
+	default:
+		what = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
+		next.Removed = min(known.Removed, shown-1)
 	}
 	if err := h.setDistrust(Distrust{At: time.Now(), Losses: h.DistrustNow().Losses + 1}); err != nil {
 		return false, err
@@ -145,7 +167,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	h.Logger.Warn("the registry has lost images", "reason", what)
 	h.Refs.Written.Set()
 	h.Stale.Set()
-	return true, h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: shown, Intended: known.Intended})
+	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
 }
 
 // shownMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
@@ -157,7 +179,11 @@ func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error)
 		if err != nil {
 			return 0, err
 		}
-		if d.GetDigest() == markerManifest(known.Confirmed).Digest {
+		if d.GetDigest() == h.markerManifest(known.Confirmed).Digest {
+			return known.Confirmed, nil
+		}
+		if slices.Contains(earlierMarkers(known.Confirmed), d.GetDigest()) {
+			h.replaceEarlier(known.Confirmed)
 			return known.Confirmed, nil
 		}
 	}
@@ -166,16 +192,22 @@ func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error)
 		return 0, err
 	}
 	counter := counterOf(m.Content)
-	if counter > 0 && m.Digest != markerManifest(counter).Digest {
-		h.Refs.Written.Set() // an earlier version put it in another form, so put it again
+	if counter > 0 && m.Digest != h.markerManifest(counter).Digest {
+		h.replaceEarlier(counter)
 	}
 	return counter, nil
 }
 
+// replaceEarlier asks for a new marker, since an earlier version has put this one in another form.
+func (h *History) replaceEarlier(counter uint64) {
+	h.marker.earlier = counter
+	h.Refs.Written.Set()
+}
+
 // markerManifest returns the marker for a counter. Every version reads the counter from the annotation, so the rest
-// of the manifest may change.
-func markerManifest(counter uint64) registry.Manifest {
-	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10))
+// of the manifest may change. It names the site, so that deleting it takes no other site's tag.
+func (h *History) markerManifest(counter uint64) registry.Manifest {
+	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10), siteLabel, MarkerTag(h.Config.Site))
 }
 
 // KeepMarker raises the counter after this site has changed something in the registry. A registry without a
@@ -188,6 +220,10 @@ func (h *History) KeepMarker(ctx context.Context) {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
+	raised := work.NewNudge()
+	var removing sync.WaitGroup
+	defer removing.Wait()
+	removing.Go(func() { h.removeOldMarkers(ctx, raised) })
 	warned, delay := false, markerDelay
 	if known.Confirmed == 0 {
 		delay = 0
@@ -212,13 +248,14 @@ func (h *History) KeepMarker(ctx context.Context) {
 			level("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", markerEvery)
 			h.Refs.Written.Set()
 		}
+		raised.Set()
 		if !work.Sleep(ctx, markerEvery) {
 			return
 		}
 	}
 }
 
-// raiseMarker puts a marker with the next counter.
+// raiseMarker puts a marker with the next counter, or a step.
 func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.marker.io.Lock(ctx); err != nil {
 		return err
@@ -232,13 +269,24 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return err
 	}
-	next := Counts{Confirmed: known.Confirmed, Intended: max(known.Confirmed, known.Intended) + 1}
-	if err := h.Store.WriteValue(h.MarkerKeyHere(), next); err != nil {
+	select {
+	case <-h.Refs.Written: // what follows covers all changes until now
+	default:
+	}
+	if done, err := h.step(ctx, known); done || err != nil {
 		return err
 	}
-	marker := markerManifest(next.Intended)
+	known.Intended, known.Earlier = max(known.Confirmed, known.Intended)+1, max(known.Earlier, h.marker.earlier)
+	if err := h.Store.WriteValue(h.MarkerKeyHere(), known); err != nil {
+		return err
+	}
+	if err := h.putBase(ctx, known.Intended); err != nil {
+		return err
+	}
+	marker := h.markerManifest(known.Intended)
 	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
-	return h.Store.WriteValue(h.MarkerKeyHere(), Counts{Confirmed: next.Intended, Intended: next.Intended})
+	known.Confirmed, known.Steps = known.Intended, Steps{}
+	return h.Store.WriteValue(h.MarkerKeyHere(), known)
 }

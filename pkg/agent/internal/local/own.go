@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -19,14 +21,18 @@ const (
 		`["sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef"]}}`
 )
 
-// OwnManifest returns an empty image that has an annotation.
-func OwnManifest(label, value string) registry.Manifest {
+// OwnManifest returns an empty image that has annotations, which are given as pairs of a label and a value.
+func OwnManifest(annotations ...string) registry.Manifest {
+	var pairs []string
+	for pair := range slices.Chunk(annotations, 2) {
+		pairs = append(pairs, fmt.Sprintf("%q:%q", pair[0], pair[1]))
+	}
 	describe := func(mediaType, blob string) string {
 		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, registry.DigestOf([]byte(blob)), len(blob))
 	}
-	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%q:%q}}`,
+	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%s}}`,
 		registry.MediaTypeOCIManifest, describe("application/vnd.oci.image.config.v1+json", ownConfig),
-		describe("application/vnd.oci.image.layer.v1.tar+gzip", EmptyLayer), label, value)
+		describe("application/vnd.oci.image.layer.v1.tar+gzip", EmptyLayer), strings.Join(pairs, ","))
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 
