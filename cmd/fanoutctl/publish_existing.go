@@ -1,15 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -55,12 +59,19 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun, wa
 	case len(refs) == 0:
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
+		slices.SortStableFunc(refs, lowestVersionFirst) // sites put the tags as they come
 		err = a.publish(ctx, refs, wait)
 	}
 	if err == nil && message != "" {
 		return &exitError{code: exitPartial, text: screen.Clean(message), hint: "Run the command again when all registries at headquarters are available."}
 	}
 	return err
+}
+
+func lowestVersionFirst(a, b string) int {
+	repoA, tagA, _ := strings.Cut(a, ":")
+	repoB, tagB, _ := strings.Cut(b, ":")
+	return cmp.Or(strings.Compare(repoA, repoB), catalog.CompareVersions(tagA, tagB))
 }
 
 // listExisting returns the refs. If the list may be incomplete, message has the reason.

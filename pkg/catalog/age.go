@@ -2,8 +2,13 @@ package catalog
 
 import (
 	"cmp"
+	"iter"
+	"slices"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -17,7 +22,7 @@ func CompareAge(a, b *catalogv1.Record) int {
 	}
 	x, y := a.GetLifecycle().GetOrderedAt() != nil, b.GetLifecycle().GetOrderedAt() != nil
 	if x && y {
-		return cmp.Or(compareVersions(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
+		return cmp.Or(CompareVersions(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
 	}
 	return cmp.Or(compareBools(y, x), cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
 }
@@ -28,9 +33,34 @@ func OrderedAt(rec *catalogv1.Record) time.Time {
 	return cmp.Or(rec.GetLifecycle().GetOrderedAt(), rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 }
 
-// compareVersions orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are no version
+// order sets ordered_at of a record that this edit changes.
+func (e *edit) order(rec *catalogv1.Record, at *timestamppb.Timestamp) {
+	if e.m.level < LifecycleLevel {
+		return
+	}
+	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
+	rec.Lifecycle.OrderedAt = proto.CloneOf(at)
+}
+
+// keepOrder keeps a record from before feature level 5 in its place, although a change renews published_at.
+func (e *edit) keepOrder(held, rec *catalogv1.Record) {
+	if held != nil && rec.GetLifecycle().GetOrderedAt() == nil {
+		e.order(rec, timestamppb.New(OrderedAt(held)))
+	}
+}
+
+// orderPromotion makes a record the newest if a rollout brings it an image from another ref, since that is a push to
+// its repository. A rollout that brings the same image to more groups changes nothing.
+func (e *edit) orderPromotion(rec *catalogv1.Record, it *catalogv1.RolloutItem) {
+	has := slices.ContainsFunc(Content(rec), func(t Target) bool { return sameTarget(t.Descriptor, it.Target) })
+	if !has && (it.SourceRepository != it.Repository || it.SourceTag != it.Tag) {
+		e.order(rec, e.now())
+	}
+}
+
+// CompareVersions orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are no version
 // are equal and below all versions, except that "latest" is above them.
-func compareVersions(a, b string) int {
+func CompareVersions(a, b string) int {
 	x, xSuffix := splitVersion(a)
 	y, ySuffix := splitVersion(b)
 	return cmp.Or(compareBools(a == "latest", b == "latest"), compareNatural(x, y),
@@ -85,4 +115,18 @@ func compareBools(a, b bool) int {
 		return 1
 	}
 	return -1
+}
+
+// IsRelease reports whether a tag has a place in the order of releases. Signatures and pins have none.
+func IsRelease(tag string) bool { return SignedDigest(tag) == "" && PinnedDigest(tag) == "" }
+
+// Releases yields the records of a repository for which IsRelease is true, without tombstones.
+func (s *Snapshot) Releases(repo string) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		for rec := range s.Repository(repo) {
+			if !Tombstone(rec) && IsRelease(rec.Tag) && !yield(rec) {
+				return
+			}
+		}
+	}
 }

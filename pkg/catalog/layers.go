@@ -77,6 +77,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 		e.records[ref] = rec
 	}
 	setExpiry(rec, nil)
+	e.orderPromotion(rec, it)
 	for _, g := range r.Groups {
 		g.Before[i] = shownDigest(rec, g.Group)
 	}

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"slices"
@@ -160,6 +161,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 		e.records[ref] = rec
 	}
 	rec.PushedAt, rec.Lifecycle = proto.CloneOf(p.PushedAt), nil
+	e.order(rec, cmp.Or(p.OrderedAt, p.PushedAt, e.now()))
 	if !staged {
 		e.settleAll(rec)
 		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)

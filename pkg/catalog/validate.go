@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -199,7 +200,7 @@ func validatePublish(p *catalogv1.Publish, actor string) *Refusal {
 			return refuse(ErrInvalid, "%s: %s as a digest that lost", where, quote(d))
 		}
 	}
-	if err := validateTime(where, p.PushedAt); err != nil {
+	if err := cmp.Or(validateTime(where, p.PushedAt), validateTime(where, p.OrderedAt)); err != nil {
 		return err
 	}
 	if p.Group != "" {

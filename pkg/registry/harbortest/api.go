@@ -158,6 +158,15 @@ func (h *Harbor) artifact(w http.ResponseWriter, r *http.Request, parts []string
 		return
 	}
 	out := map[string]any{"digest": digest, "manifest_media_type": rp.manifests[digest].mediaType}
+	if r.URL.Query().Get("with_tag") == "true" {
+		var tags []map[string]any
+		for tag, shows := range rp.tags {
+			if shows == digest {
+				tags = append(tags, map[string]any{"name": tag, "push_time": rp.pushTimes[tag]})
+			}
+		}
+		out["tags"] = tags
+	}
 	if r.URL.Query().Get("with_label") == "true" {
 		labels := []map[string]string{}
 		for _, name := range rp.labels[digest] {

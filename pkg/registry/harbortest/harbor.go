@@ -207,7 +207,15 @@ type repository struct {
 	blobs     map[string][]byte
 	manifests map[string]manifest
 	tags      map[string]string
-	labels    map[string][]string // by digest
+	pushTimes map[string]time.Time // by tag
+	labels    map[string][]string  // by digest
+}
+
+// putTag moves a tag. Putting the digest that it shows does not renew its push time.
+func (r *repository) putTag(tag, digest string) {
+	if r.tags[tag] != digest {
+		r.tags[tag], r.pushTimes[tag] = digest, time.Now()
+	}
 }
 
 type manifest struct {
@@ -415,7 +423,7 @@ func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string
 	r, digest := h.repo(repo), digestOf(content)
 	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content}
 	if tag != "" {
-		r.tags[tag] = digest
+		r.putTag(tag, digest)
 	}
 	h.touch(repo)
 	return digest

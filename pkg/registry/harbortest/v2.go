@@ -136,7 +136,8 @@ func (h *Harbor) repo(name string) *repository {
 	r := h.repos[name]
 	if r == nil {
 		h.lastRepo++
-		r = &repository{id: h.lastRepo, updated: time.Now(), blobs: map[string][]byte{},
+		r = &repository{id: h.lastRepo, updated: time.Now(), pushTimes: map[string]time.Time{},
+			blobs:     map[string][]byte{},
 			manifests: map[string]manifest{}, tags: map[string]string{}}
 		h.repos[name] = r
 	}
@@ -385,7 +386,7 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 		h.touch(repo)
 	}
 	if !byDigest {
-		rp.tags[reference] = digest
+		rp.putTag(reference, digest)
 		h.writes = append(h.writes, TagWrite{repo + ":" + reference, digest, r.UserAgent()})
 	}
 	k := h.knobs

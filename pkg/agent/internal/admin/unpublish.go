@@ -104,8 +104,7 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 		tctx := s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
 		got, err := s.Parts.Tracer.TracePublish(tctx, spans.Undo, ref, "", actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
-				return s.Parts.Publisher.Propose(ctx, ref, rec, rec.GetTarget(), rec.GetReferrers(), "",
-					timestamppb.Now().AsTime(), actor)
+				return s.Parts.Publisher.Undo(ctx, rec, actor)
 			})
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err

@@ -46,6 +46,8 @@ type BaselineEntry struct {
 	Losses int `json:"losses"`
 	// Pending: the repository's tags have not been listed yet.
 	Pending bool `json:"pending,omitempty"`
+	// At is when the list was read. Earlier versions did not store it.
+	At time.Time `json:"at,omitzero"`
 }
 
 // Baseline is what is known of the registry's repositories. It is a copy of what is in the store.
@@ -117,6 +119,17 @@ func (h *History) HasBaseline(repo string) bool {
 	return h.ReposListed()
 }
 
+// BaselineAt returns when the old tags of a repository were listed, or zero. Its other tags were pushed later.
+func (h *History) BaselineAt(repo string) time.Time {
+	b := &h.baseline
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at := b.repositories[repo].At; !at.IsZero() || b.reposListed == nil {
+		return at
+	}
+	return b.reposListed.At
+}
+
 // ReposListed reports whether a complete list of the registry's repositories was read, at any time since it
 // was first seen.
 func (h *History) ReposListed() bool {
@@ -161,8 +174,9 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 			return err
 		}
 	}
+	all := BaselineEntry{Losses: losses, At: time.Now()}
 	if complete {
-		if err := put(reposListedKey, BaselineEntry{Losses: losses}); err != nil {
+		if err := put(reposListedKey, all); err != nil {
 			return err
 		}
 	}
@@ -171,7 +185,7 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 	}
 	maps.Copy(b.repositories, entries)
 	if complete {
-		b.reposListed = &BaselineEntry{Losses: losses}
+		b.reposListed = &all
 	}
 	return nil
 }
@@ -236,7 +250,7 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 	if b.repositories[repo].Losses != d.Losses {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
-	e := BaselineEntry{Losses: d.Losses}
+	e := BaselineEntry{Losses: d.Losses, At: time.Now()}
 	if err := h.Store.WriteValue(BaselinePrefix+repo, e); err != nil {
 		return err
 	}

@@ -21,8 +21,13 @@ const (
 	countBatch = 100
 )
 
-// Newest returns records, the newest first.
+// Newest returns the records of a repository, the newest release first.
 func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
+	return slices.SortedFunc(records, catalog.CompareAge)
+}
+
+// lastPublished returns records in the order in which lists show them: the one that changed last comes first.
+func lastPublished(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 	return slices.SortedFunc(records, func(x, y *catalogv1.Record) int {
 		return cmp.Or(y.GetPublishedAt().AsTime().Compare(x.GetPublishedAt().AsTime()),
 			cmp.Compare(y.GetRevision(), x.GetRevision()), catalog.RefOf(x).Compare(catalog.RefOf(y)))
@@ -32,7 +37,7 @@ func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 // Images returns the images in the repositories that match a pattern, sorted by name, and at how many sites each is.
 // With all, signatures and deleted tags are included. size returns the size of an image.
 func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record) int64) []*adminv1.ImagesResponse {
-	list := Newest(func(yield func(*catalogv1.Record) bool) {
+	list := lastPublished(func(yield func(*catalogv1.Record) bool) {
 		for raw := range o.Node.Catalog().Records() {
 			_, signature := registry.IsCosignTag(raw.GetTag())
 			gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""

@@ -33,7 +33,14 @@ func (p *Publisher) Publish(
 		}
 		// Without a notification the time stays unknown. The time of discovery would outrank later pushes.
 		pushed := p.Refs.LastPush(ref).TimeOf(digest)
-		return p.Propose(ctx, ref, rec, target, here.Found, p.Config.Site, pushed, actor)
+		ordered, err := p.orderedAt(ctx, ref, digest, pushed)
+		if err != nil {
+			return nil, err
+		}
+		return p.ProposePublish(ctx, &catalogv1.Publish{
+			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Target: target, Referrers: here.Found,
+			Origin: p.Config.Site, PushedAt: words.Timestamp(pushed), OrderedAt: words.Timestamp(ordered),
+		}, actor)
 	})
 	if err != nil {
 		return nil, err
@@ -48,6 +55,14 @@ func (p *Publisher) Publish(
 		return got, nil
 	}
 	return got, p.Refs.Delivered(got, seen)
+}
+
+// Undo publishes the last target of a tombstone again, in the place that it had among the releases.
+func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
+	return p.ProposePublish(ctx, &catalogv1.Publish{
+		Expect: rec.GetRevision(), Repository: rec.GetRepository(), Tag: rec.GetTag(), Target: rec.GetTarget(),
+		Referrers: rec.GetReferrers(), PushedAt: words.Timestamp(time.Now()), OrderedAt: rec.GetLifecycle().GetOrderedAt(),
+	}, actor)
 }
 
 // Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry

@@ -36,15 +36,22 @@ type site struct {
 	History
 
 	t         *testing.T
+	host      *world.Host
+	harbor    *world.Registry
 	client    *registry.Client
 	publisher *Publisher
+	baseline  time.Time
 }
 
 // withSite runs a test in virtual time.
-func withSite(t *testing.T, test func(*testing.T, *site)) {
+func withSite(t *testing.T, test func(*testing.T, *site)) { withRegistry(t, world.Plain, test) }
+
+func withRegistry(t *testing.T, knobs harbortest.Knobs, test func(*testing.T, *site)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &site{State: parttest.New(t, &config.Config{Site: "hq1", Group: "hq"}), t: t}
-		s.client = world.New(t, 1).Host("hq1", "").Registry(harbortest.Config{Knobs: world.Plain}).Client()
+		s.host = world.New(t, 1).Host("hq1", "")
+		s.harbor = s.host.Registry(harbortest.Config{Knobs: knobs})
+		s.client = s.harbor.Client()
 		t.Cleanup(s.client.CloseIdleConnections)
 		reg, checks := &local.Registry{Client: s.client, Headquarters: true, Store: s.Store, Logger: s.Logger}, &local.Checks{}
 		var err error
@@ -61,6 +68,7 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 }
 
 func (*site) BeforePublish(context.Context, string) {}
+func (s *site) BaselineAt(string) time.Time         { return s.baseline }
 
 // Propose numbers a change as the leader does, and applies it.
 func (s *site) Propose(_ context.Context, actor string, changes ...*catalogv1.Change) ([]catalog.Result, error) {
@@ -70,7 +78,7 @@ func (s *site) Propose(_ context.Context, actor string, changes ...*catalogv1.Ch
 	} else if u := changes[0].GetUnpublish(); u != nil {
 		u.Revision = next
 	}
-	return s.Catalog.Apply(&catalogv1.Command{Actor: actor, Time: timestamppb.Now(), Changes: changes}), nil
+	return s.Catalog.Apply(&catalogv1.Command{Level: s.Catalog.Snapshot().Level(), Actor: actor, Time: timestamppb.Now(), Changes: changes}), nil
 }
 
 func (s *site) Change(ctx context.Context, actor string, c *catalogv1.Change) error {

@@ -5,6 +5,7 @@ package publish
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -34,6 +35,7 @@ type Node interface {
 // History knows the past of the registry. *history.History implements it.
 type History interface {
 	BeforePublish(ctx context.Context, repo string)
+	BaselineAt(repo string) time.Time
 	PushedHere(*catalogv1.Record) bool
 }
 
@@ -80,6 +82,7 @@ type Publisher struct {
 	Webhooks        Webhooks        // how the notifications were answered
 	Announced       *announced      // changes that the registry reported and does not show yet
 	pushedReferrers pushedReferrers // referrers of which a notification came
+	highest         atomic.Pointer[highestVersion]
 }
 
 // Open returns a Publisher, which knows when an earlier process last accepted a webhook.
