@@ -42,9 +42,10 @@ func TestDrift(t *testing.T) {
 	)
 	hq := sites["hq-a"]
 	provinces := []*site{sites["re-a"], sites["rp-a"], sites["ac-a"]}
-	changes, goes := push(t, hq, "app/web:changes", image(t, 1<<14, 1)), push(t, hq, "app/web:goes", image(t, 1<<14, 1))
-	hq.quiet("app/web:changes", changes)
+	goes := push(t, hq, "app/web:goes", image(t, 1<<14, 1)) // the older one, since the newest image is put back
 	hq.quiet("app/web:goes", goes)
+	changes := push(t, hq, "app/web:changes", image(t, 1<<14, 1))
+	hq.quiet("app/web:changes", changes)
 	other, foreign := map[*site]string{}, map[*site]string{}
 	for _, s := range provinces {
 		other[s] = push(t, s, "app/web:changes", image(t, 1<<14, 1))

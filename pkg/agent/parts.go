@@ -123,7 +123,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *promoted.In
 func (a *Agent) buildKeeper() {
 	a.monitor = &upkeep.Monitor{
 		Ping: a.Registry.Ping, CheckMarker: a.history.CheckMarker, Recheck: work.NewNudge(), Address: a.explainer.Address,
-		Back:   func() { a.Queue.Hurry(); a.history.Stale.Set() },
+		Back:   func() { a.refs.Rejoin(); a.Queue.Hurry(); a.history.Stale.Set() },
 		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.missing = &upkeep.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.Queue}

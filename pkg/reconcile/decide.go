@@ -39,6 +39,11 @@ type Facts struct {
 	// Incomplete means that something under the tag was found lost.
 	Incomplete bool
 
+	// Newest means that Theirs is the newest image of its repository that the group shows, or a signature of it. Only
+	// means that the group shows no other image there. Live is like Newest for the image that a rollout put there last.
+	// They count only if the tag is missing and the settings accept that.
+	Newest, Only, Live bool
+
 	// Shared means that other members of the group use the same storage.
 	Shared bool
 	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
@@ -113,6 +118,8 @@ type Decision struct {
 	Disputed bool
 	// Withdraw means that the tag is back, so its listed deletion must be withdrawn first.
 	Withdraw bool
+	// Warn means that an image was deleted here that people would miss.
+	Warn bool
 	// Forget means that the stored state of the ref no longer says anything.
 	Forget bool
 }
@@ -131,7 +138,9 @@ func Decide(f Facts) Decision {
 	if f.Ours.Digest != "" {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
-	rules := []func(){d.overwritten, d.platforms, d.expiry, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared}
+	rules := []func(){
+		d.overwritten, d.newest, d.platforms, d.expiry, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared,
+	}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
 	}
@@ -173,6 +182,20 @@ func (d *decider) live() bool {
 func (d *decider) overwritten() {
 	if d.Overwritten {
 		d.Next = Republish
+	}
+}
+
+// newest puts back the newest image and the live release, although deletions are accepted: that setting is for retention
+// rules, and those are meant for old images. The only image of a repository stays deleted, since that is how a person
+// removes a repository from a site.
+func (d *decider) newest() {
+	if d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live); !d.Warn {
+		return
+	}
+	if d.Live {
+		d.Verdict = verdict(Deliver, "the live release was deleted here, and is put back")
+	} else if !d.Only {
+		d.Verdict = verdict(Deliver, "the newest image was deleted here, and is put back")
 	}
 }
 

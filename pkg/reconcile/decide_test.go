@@ -43,6 +43,9 @@ var decideWords = map[string]func(*reconcile.Facts){
 	"index":         func(f *reconcile.Facts) { f.Index = true },
 	"lacks":         func(f *reconcile.Facts) { f.LacksPlatforms = true },
 	"incomplete":    func(f *reconcile.Facts) { f.Incomplete = true },
+	"newest":        func(f *reconcile.Facts) { f.Newest = true },
+	"only":          func(f *reconcile.Facts) { f.Only = true },
+	"live":          func(f *reconcile.Facts) { f.Live = true },
 	"shared":        func(f *reconcile.Facts) { f.Shared = true },
 	"up-to-date":    func(f *reconcile.Facts) { f.UpToDate = true },
 	"1s":            func(f *reconcile.Facts) { f.DisputedFor = time.Second },
@@ -93,7 +96,7 @@ func summary(d reconcile.Decision) string {
 	var set []string
 	for name, on := range map[string]bool{
 		d.Wait.String(): d.Wait != 0, "disputed": d.Disputed, "forget": d.Forget, "moves": d.Moves,
-		"referrers": d.Referrers, "turn": d.Turn, "withdraw": d.Withdraw,
+		"referrers": d.Referrers, "turn": d.Turn, "withdraw": d.Withdraw, "warn": d.Warn,
 	} {
 		if on {
 			set = append(set, name)
@@ -113,6 +116,16 @@ func TestDecide(t *testing.T) {
 		"an overwritten push comes first": {
 			{"overwritten swept below index no-base", "republish adopt"},
 			{"overwritten shadow gone no-base image-deleted", "republish deliver"},
+		},
+		"the newest image and the live release": {
+			{"below accept gone -listed", "act accept"},
+			{"below accept gone newest", "act deliver warn"},
+			{"below accept gone newest frozen", "act deliver warn"},
+			{"below accept gone newest swept", "requeue deliver warn"},
+			{"below accept gone newest only -listed", "act accept warn"},
+			{"below accept gone live only", "act deliver warn"},
+			{"below accept X newest live", "act accept"},
+			{"below report gone newest live -listed", "act report"},
 		},
 		"platforms": {
 			{"below index lacks", "act deliver"},

@@ -25,6 +25,9 @@ var (
 	// ErrBehind means that the catalog of this member is out of date, so the root rejects what it proposes.
 	ErrBehind = errors.New("this site's catalog is behind, because its raft log can't be written")
 
+	// ErrInLine means that the content of a tag is here, and that the tag waits for older ones.
+	ErrInLine = errors.New("older tags are put first")
+
 	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.
 	ErrChanged = errors.New("changed meanwhile")
 )

@@ -68,9 +68,13 @@ type Deliverer struct {
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
-// tag shows now. After an interruption at any point it can be called again.
+// tag shows now. After an interruption at any point it can be called again. causes.ErrInLine means that the ref
+// returns to the queue when the tag can be put.
 func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error {
 	m := dr.newMove(rec, ours, time.Now())
+	if m.d != nil {
+		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
+	}
 	return dr.Refs.WhileKept(ctx, m.ref, func(ctx context.Context) error {
 		dr.Refs.Begin(m.ref, rec.GetRevision(), ours)
 		return dr.moveAlone(ctx, m, "")

@@ -35,6 +35,7 @@ type delivery struct {
 	ours        string // the digest that the tag showed before
 	holdOnly    bool   // put the target under a hold, and leave the tag as it is
 	recheckHold bool   // ask the registry whether the hold exists
+	inOrder     bool   // the tag waits for older ones
 	// start is called before the tag moves, and waits for the tags that move together with it.
 	start func(context.Context) error
 
@@ -235,6 +236,9 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	case reconcile.PutTag:
 		if d.holdOnly {
 			return d.putHold(ctx)
+		}
+		if d.inOrder && d.waitsInLine() {
+			return causes.ErrInLine
 		}
 		if err := d.start(ctx); err != nil {
 			return err

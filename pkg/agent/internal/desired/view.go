@@ -21,8 +21,9 @@ type View struct {
 	// Platforms are those of an index that this site subscribes to.
 	Platforms registry.PlatformSelector
 
-	config *config.Config
-	shadow shadow
+	config   *config.Config
+	shadow   shadow
+	currents currents
 
 	mu     sync.Mutex
 	keptOf *catalog.Snapshot

@@ -94,6 +94,9 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 	if catalog.Optional(f.rec) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
 		return k.leaveExpired(f)
 	}
+	if d.Warn {
+		k.warnDeleted(f, d.Verdict)
+	}
 	switch d.Action {
 	case reconcile.Lapse:
 		return k.lapse(ctx, f)

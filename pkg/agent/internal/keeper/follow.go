@@ -78,6 +78,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			taken, seen = now, 0
 			f.Report.Set()
 		}
+		if seen == 0 || snap.Resyncing() != "" {
+			f.Refs.ExpectOlder()
+		}
 		if f.Config.Registry.Type != "none" {
 			f.queueSince(snap, seen)
 		}
@@ -225,6 +228,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 	for {
 		if now := f.Node.Roster(); !sameSources(was, now) {
 			was = now
+			f.Refs.Rejoin()
 			f.Queue.Hurry()
 			if !work.Sleep(ctx, hurryEvery) {
 				return

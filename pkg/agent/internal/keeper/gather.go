@@ -76,6 +76,11 @@ func (k *Keeper) gather(f *facts, ours string) {
 	}
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, ours)
 	f.Unkept = f.rec != nil && !f.rec.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
+	if f.rec != nil && ours == "" && f.Drift.Deleted == "accept" {
+		current := k.Desired.Current(snap, f.ref.Repository)
+		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.rec.GetTarget().GetDigest())
+		f.Newest, f.Only, f.Live = image == current.Newest, current.Only, current.Live[image]
+	}
 	if f.Shadow && f.rec != nil && ours == "" {
 		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
 	}

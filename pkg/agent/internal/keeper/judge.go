@@ -49,6 +49,19 @@ func (k *Keeper) Waits(ref catalog.Ref) bool {
 		k.Desired.Catalog().Deletion(ref, k.Config.Site) != nil && !k.Desired.Rests(ref)
 }
 
+// NoteMissing makes a ref pending that a wiped or restored registry does not list. So all such tags are in line before
+// the first one is put.
+func (k *Keeper) NoteMissing(ref catalog.Ref) {
+	f, err := k.recall(ref, work.Swept)
+	if err != nil || !k.History.Distrusted(ref, f.state, "") {
+		return
+	}
+	k.gather(f, "")
+	if d := reconcile.Decide(f.Facts); d.Next == reconcile.Requeue && d.Action == reconcile.Deliver {
+		k.Refs.Lack(ref, f.rec.GetRevision())
+	}
+}
+
 // Index notes where in the registry the content under a ref is, so that it can be mounted instead of sent.
 // What can't be read is left out.
 func (k *Keeper) Index(ctx context.Context, ref catalog.Ref) {

@@ -46,6 +46,20 @@ func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) erro
 	return nil
 }
 
+// warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
+// first time is news.
+func (k *Keeper) warnDeleted(f *facts, v reconcile.Verdict) {
+	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.FirstLoss(f.ref, catalog.TagDigest(f.rec)) {
+		return
+	}
+	what := v.Reason
+	if v.Action == reconcile.Accept {
+		what = "the only image of the repository was deleted here, and stays deleted"
+	}
+	k.Events.Warning("NewestDeleted", f.ref.String(), what+"; the likely cause is a retention rule that counts days "+
+		"or pulls, or that does not retain this tag: see 'fanoutctl doctor'")
+}
+
 // leaveForeign leaves a tag alone that does not belong to the catalog, and notes what helps later: what an
 // old tag shows, so that a push to it is noticed; else where its content is, so that it need not be sent
 // again.

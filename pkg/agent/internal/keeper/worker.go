@@ -37,7 +37,7 @@ func (k *Keeper) Work(ctx context.Context) {
 func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm bool) {
 	failures := k.Queue.Failures(key)
 	switch {
-	case err == nil, errors.Is(err, errPaused):
+	case err == nil, errors.Is(err, errPaused), errors.Is(err, causes.ErrInLine):
 		return 0, false
 	case errors.Is(err, registry.ErrShadow): // the repository was given back during the attempt: see Follower
 		return 0, false
@@ -95,7 +95,8 @@ func (k *Keeper) handle(ctx context.Context, key work.Key) error {
 // shows it.
 func (k *Keeper) reconcileRef(ctx context.Context, ref catalog.Ref, why work.Cause) error {
 	err := k.reconcileTag(ctx, ref, why)
-	if err != nil && !errors.As(err, new(*registry.Error)) && !errors.As(err, new(*causes.LeftOutError)) {
+	if err != nil && !errors.As(err, new(*registry.Error)) && !errors.As(err, new(*causes.LeftOutError)) &&
+		!errors.Is(err, causes.ErrInLine) {
 		return err
 	}
 	if k.Desired.Shadows(ref.Repository) {
@@ -107,5 +108,9 @@ func (k *Keeper) reconcileRef(ctx context.Context, ref catalog.Ref, why work.Cau
 		return err
 	}
 	// The registry may refuse the tag and still take the content.
-	return cmp.Or(err, k.Deliverer.FetchAhead(ctx, ref))
+	ahead := k.Deliverer.FetchAhead(ctx, ref)
+	if errors.Is(err, causes.ErrInLine) {
+		return cmp.Or(ahead, err)
+	}
+	return cmp.Or(err, ahead)
 }

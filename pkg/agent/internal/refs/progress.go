@@ -86,6 +86,7 @@ func (t *Table) Lack(ref catalog.Ref, revision uint64) {
 
 // Wait moves a ref to Waiting, until other refs of its rollout can move too.
 func (t *Table) Wait(ref catalog.Ref, revision uint64, reason string) {
+	defer t.stepAside(ref)
 	t.report(ref, func(p *treev1.PendingRef) {
 		p.Revision, p.State, p.Reason, p.BytesLeft, p.NextAttempt = revision, Waiting, reason, 0, nil
 		p.Trouble = causes.MovesTogether()
@@ -161,6 +162,7 @@ type Failure struct {
 // Fail moves a pending ref to Failed, and notes the failure for its unpublished push. If only a referrer is
 // missing, the image is as it should be.
 func (t *Table) Fail(ref catalog.Ref, f Failure) {
+	defer t.stepAside(ref)
 	describe := func(p *treev1.PendingRef) {
 		p.Reason, p.Trouble = words.Error(f.Err), f.Cause
 		p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
@@ -252,6 +254,8 @@ const (
 	UntilThaw Parked = 1 << iota
 	// UntilRolloutEnds is the end of the ref's rollout.
 	UntilRolloutEnds
+	// untilFirst is when the ref is the first of its repository in the line.
+	untilFirst
 )
 
 // Park lets a ref wait for an event.
@@ -276,6 +280,7 @@ func (t *Table) Unpark(event Parked, happened func(catalog.Ref) bool) {
 func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.endReceiving()
 	if revision != t.revision || received != t.received {
 		t.revision, t.received = revision, received
 		t.deps.Report.Set()

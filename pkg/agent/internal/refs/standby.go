@@ -38,6 +38,7 @@ func (t *Table) StandBy(ref catalog.Ref, revision uint64, who string, progress f
 	}
 	t.edit(ref, func(e *entry) { e.standby = &s })
 	if !s.took {
+		t.stepAside(ref)
 		why := causes.SharedStorage(who)
 		t.amend(ref, func(p *treev1.PendingRef) {
 			p.State, p.Reason, p.NextAttempt, p.Trouble = Waiting, why.GetSummary(), nil, why

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"github.com/tidwall/btree"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -70,7 +71,11 @@ type Table struct {
 	pending map[string]*treev1.PendingRef
 	few     map[catalog.Ref]*entry // those with an unpublished push, and those that are parked
 	// The entries with a note of each bounded kind.
-	seen, pushed, effort *simplelru.LRU[catalog.Ref, struct{}]
+	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
+
+	line      *btree.BTreeG[*catalogv1.Record] // see line.go
+	receiving bool                             // see ExpectOlder
+	opened    time.Time
 
 	pushes   int              // entries with an unpublished push
 	repairs  uint64           // the number of the last repair
@@ -83,6 +88,8 @@ type entry struct {
 	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
 	push    *unpublished       // a change in this registry that the catalog lacks
 	parked  Parked
+	inLine  *catalogv1.Record        // its record in the line, or nil
+	aside   bool                     // it has left the line, although it is pending
 	stop    *context.CancelCauseFunc // ends the delivery in progress
 
 	ahead   uint64 // the revision whose content is all here, whatever the tag shows
@@ -95,6 +102,7 @@ type entry struct {
 	seen   *seenRecord
 	pushed *Push
 	effort *effort
+	lost   string // see FirstLoss
 }
 
 // maxNotes bounds the refs that have a note of one kind, and those with an unpublished push.
@@ -103,7 +111,7 @@ const maxNotes = 10_000
 // Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
-		deps: deps, Written: work.NewNudge(), OldChanged: work.NewNudge(),
+		deps: deps, Written: work.NewNudge(), OldChanged: work.NewNudge(), line: newLine(), opened: time.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: map[string]*treev1.PendingRef{}, few: map[catalog.Ref]*entry{},
 	}
 	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
@@ -113,6 +121,7 @@ func Open(deps Deps) (*Table, error) {
 	t.seen = bounded(func(e *entry) { e.seen = nil })
 	t.pushed = bounded(func(e *entry) { e.pushed = nil })
 	t.effort = bounded(func(e *entry) { e.effort = nil })
+	t.lost = bounded(func(e *entry) { e.lost = "" })
 	return t, t.loadRepairs()
 }
 
@@ -160,6 +169,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	was := *e
 	change(e)
+	t.updateLine(ref, e)
 	if *e == was {
 		return
 	}

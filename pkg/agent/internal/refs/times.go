@@ -125,3 +125,9 @@ func (t *Table) DisputedFor(ref catalog.Ref, shows string) time.Duration {
 	}
 	return 0
 }
+
+// FirstLoss reports whether it is news that the registry deleted an image under a ref.
+func (t *Table) FirstLoss(ref catalog.Ref, digest string) (first bool) {
+	t.note(t.lost, ref, func(e *entry) { first, e.lost = e.lost != digest, digest })
+	return first
+}

@@ -37,6 +37,7 @@ type Node interface {
 type Judge interface {
 	Agrees(ref catalog.Ref, shown string) (bool, error)
 	Waits(catalog.Ref) bool
+	NoteMissing(catalog.Ref)
 	Index(context.Context, catalog.Ref)
 }
 

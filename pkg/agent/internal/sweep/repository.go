@@ -235,7 +235,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
 		return nil
 	}
 	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
-		s.missing = append(s.missing, work.KeyOf(ref))
+		s.missing = append(s.missing, rec)
 		return nil
 	}
 	st, err := s.Refs.Stored(ref)

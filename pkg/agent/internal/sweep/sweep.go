@@ -6,9 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
@@ -160,7 +163,7 @@ type Sweeper struct {
 	newReferrers, newIndexes map[catalog.Ref]string
 	// missing are refs that the registry should show and does not list. They go into the queue together at
 	// the end, so that many deletions are seen to be many.
-	missing []work.Key
+	missing []*catalogv1.Record
 	// skipped: below headquarters, something could not be read. It is not in unread.
 	skipped bool
 	// holds are those that this agent knows, by their names in the registry; nil: not read yet.
@@ -272,8 +275,12 @@ func (s *Sweeper) Begin(urgent bool) {
 }
 
 func (s *Sweeper) end() {
-	for _, key := range s.missing {
-		s.Queue.AddFor(key, work.SweptWhole)
+	slices.SortFunc(s.missing, func(a, b *catalogv1.Record) int { return catalog.CompareAge(b, a) })
+	for _, rec := range s.missing {
+		s.Judge.NoteMissing(catalog.RefOf(rec))
+	}
+	for _, rec := range s.missing {
+		s.Queue.AddFor(work.KeyOf(catalog.RefOf(rec)), work.SweptWhole)
 	}
 	s.referrers, s.indexes, s.requests = s.newReferrers, s.newIndexes, s.pace.Asked
 	if s.unavailable == nil {

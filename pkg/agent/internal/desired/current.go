@@ -1,0 +1,90 @@
+package desired
+
+import (
+	"cmp"
+	"strings"
+	"sync"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Current are the images of a repository that a site must not lose to a retention rule.
+type Current struct {
+	Newest string          // the digest of the newest release that the group shows
+	Only   bool            // the group shows no other image
+	Live   map[string]bool // the digests that a rollout put there last
+}
+
+// currents caches Current for the repositories of one snapshot, since a sweep asks for each deleted tag.
+type currents struct {
+	mu     sync.Mutex
+	snap   *catalog.Snapshot
+	byRepo map[string]Current
+}
+
+// Current returns the current images of a repository. The result is shared: read only.
+func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
+	cache := &v.currents
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	if cache.snap != snap {
+		cache.snap, cache.byRepo = snap, map[string]Current{}
+	}
+	c, ok := cache.byRepo[repo]
+	if !ok {
+		c = v.findCurrent(snap, repo)
+		cache.byRepo[repo] = c
+	}
+	return c
+}
+
+func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
+	var newest, live *catalogv1.Record
+	group, images := v.config.Group, map[string]bool{}
+	byRollout := map[string]map[string]bool{}
+	for raw := range snap.Releases(repo) {
+		digest := catalog.ShownBy(raw, group)
+		if digest == "" || catalog.Expired(raw) || !v.KeepsIn(snap, catalog.RefOf(raw)) {
+			continue
+		}
+		images[digest] = true
+		if newest == nil || catalog.CompareAge(raw, newest) < 0 {
+			newest = raw
+		}
+		id, _ := lastRollout(raw, group)
+		if id == "" {
+			continue
+		}
+		if byRollout[id] == nil {
+			byRollout[id] = map[string]bool{}
+		}
+		byRollout[id][digest] = true
+		if live == nil || releasedLater(raw, live, group) {
+			live = raw
+		}
+	}
+	id, _ := lastRollout(live, group)
+	return Current{Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: byRollout[id]}
+}
+
+// lastRollout returns the rollout that gave a group the image of a record, or "". The rank is 2 while the record has
+// its release, and 1 once that has become the base.
+func lastRollout(raw *catalogv1.Record, group string) (id string, rank int) {
+	if id := ReleaseFor(raw, group).GetRollout(); id != "" {
+		return id, 2
+	}
+	if id, ok := strings.CutPrefix(raw.GetPublishedBy(), "rollout/"); ok {
+		return id, 1
+	}
+	return "", 0
+}
+
+// releasedLater reports whether a rollout moved a later than b. When an earlier rollout settles, its record gets a new
+// revision, so the revision alone does not tell.
+func releasedLater(a, b *catalogv1.Record, group string) bool {
+	_, x := lastRollout(a, group)
+	_, y := lastRollout(b, group)
+	return cmp.Or(cmp.Compare(x, y), cmp.Compare(a.GetRevision(), b.GetRevision())) > 0
+}
