@@ -43,6 +43,7 @@ const zh = {
   "NotKnown": "目录中尚无",
   "NotPutBack": "未能放回",
   "PlanSet": "已设置计划",
+  "NewestDeleted": "最新镜像被删除",
   "PoliciesSet": "已设置策略",
   "Published": "已发布",
   "PushOverwritten": "推送被覆盖",

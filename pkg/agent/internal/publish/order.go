@@ -20,6 +20,9 @@ import (
 // foundTogether is how long after a push without a notification another one may still have come before it.
 const foundTogether = 5 * time.Minute
 
+// dateTimeout bounds the requests for the time of one push.
+const dateTimeout = 5 * time.Second
+
 // undated is the time of a release that is older than all others, as far as anybody knows.
 var undated = time.Unix(0, 0)
 
@@ -30,16 +33,15 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	if snap.Level() < catalog.LifecycleLevel || !catalog.IsRelease(ref.Tag) {
 		return time.Time{}, nil
 	}
+	// An error only leaves a time unknown. It must not keep a push from being published.
+	ctx, cancel := context.WithTimeout(ctx, dateTimeout)
+	defer cancel()
 	var built time.Time
-	var err error
 	if pushed.IsZero() {
-		pushed, err = p.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
+		pushed, _ = p.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
 	}
-	if pushed.IsZero() && !errors.Is(err, registry.ErrUnavailable) {
-		built, err = p.buildTime(ctx, ref.Repository, digest)
-	}
-	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil { // a refusal only leaves the time unknown
-		return time.Time{}, cmp.Or(ctx.Err(), err)
+	if pushed.IsZero() {
+		built, _ = p.buildTime(ctx, ref.Repository, digest)
 	}
 	st, err := p.Refs.Stored(ref)
 	if err != nil {
