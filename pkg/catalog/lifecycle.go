@@ -71,5 +71,5 @@ func validateLifecycle(where string, l *catalogv1.Lifecycle) *Refusal {
 			return err
 		}
 	}
-	return nil
+	return validateIndexes(where, l.GetIndexes())
 }

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Keep returns how many of the newest tags of each repository this group's own registries have; 0: all.
-// Headquarters' registries have all.
+// Headquarters' registries have all. If the group has a KeepRule, it is a number of images.
 func (s *Snapshot) Keep() uint32 {
 	if s.founded {
 		return 0
@@ -25,10 +26,13 @@ func (s *Snapshot) Keep() uint32 {
 // .sbom) are not counted: each stays as long as a tag of the image that it names, and stays if no tag has
 // that image. Tombstones are not counted but are in the set, since deletions apply everywhere. So are records
 // newer than the snapshot's position, since others may still arrive with them.
+//
+// That is the rule below feature level 5. It must not change, since older agents apply it, too. See Under.
 type Newest struct {
 	snap  *Snapshot
 	keep  uint32
-	group string // see For
+	group string              // see For
+	rule  *catalogv1.KeepRule // see Under
 	repo  string
 	out   map[string]bool // tags of the last repository that are not in the set
 }
@@ -48,11 +52,15 @@ func (n *Newest) For(group string) *Newest {
 
 // Has reports whether a ref is in the set.
 func (n *Newest) Has(ref Ref) bool {
-	if n.keep == 0 {
+	if n.keep == 0 && n.rule == nil {
 		return true
 	}
 	if n.out == nil || n.repo != ref.Repository {
-		n.repo, n.out = ref.Repository, n.snap.notNewest(ref.Repository, int(n.keep), n.group)
+		if n.repo = ref.Repository; n.rule != nil {
+			n.out = n.notKept(n.repo)
+		} else {
+			n.out = n.snap.notNewest(n.repo, int(n.keep), n.group)
+		}
 	}
 	return !n.out[ref.Tag]
 }
@@ -78,14 +86,14 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 			images = append(images, rec)
 		}
 	}
-	slices.SortFunc(images, CompareAge)
+	slices.SortFunc(images, comparePush)
 	out := map[string]bool{}
 	for _, rec := range images[min(len(images), keep):] {
 		out[rec.Tag] = true
 	}
 	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range ahead {
-		if i >= keep || len(images) >= keep && CompareAge(images[keep-1], rec) < 0 {
+		if i >= keep || len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
 			out[rec.Tag] = true
 		}
 	}
@@ -102,6 +110,12 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		}
 	}
 	return out
+}
+
+// comparePush orders records by their push, the newest first.
+func comparePush(a, b *catalogv1.Record) int {
+	at := func(rec *catalogv1.Record) time.Time { return cmp.Or(rec.PushedAt, rec.PublishedAt).AsTime() }
+	return cmp.Or(at(b).Compare(at(a)), cmp.Compare(b.Revision, a.Revision))
 }
 
 // signatureKinds are the endings of tags of cosign's scheme.

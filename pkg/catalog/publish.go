@@ -95,6 +95,9 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		return nil, err
 	}
 	rec := e.records[ref]
+	if m.level >= LifecycleLevel {
+		listIndexes(rec, held, p)
+	}
 	if same := held != nil && shownDigest(held, p.Group) == p.Target.Digest; !same || len(resolved) == 0 {
 		rec.Origin, rec.Traceparent = p.Origin, p.Traceparent
 	}

@@ -18,6 +18,7 @@ type View struct {
 	scope *catalogv1.Scope
 	// keep only the newest tags of each repository; 0: all.
 	keep uint32
+	rule *catalogv1.KeepRule // see Newest.Under
 	// group whose subtree is named in releases, and no other; empty: all groups are named.
 	group string
 }
@@ -63,7 +64,7 @@ func (v View) Demand() *catalogv1.Scope { return v.scope }
 // Newest limits the view to the newest tags of each repository, see [Snapshot.Newest]; 0: all. It describes
 // what a group's own registries have, never what a group receives.
 func (v View) Newest(keep uint32) View {
-	v.keep = keep
+	v.keep, v.rule = keep, nil
 	return v
 }
 
@@ -76,8 +77,9 @@ func (v View) For(group string) View {
 
 // Shown returns the view of what this group's own registries should have.
 func (s *Snapshot) Shown() View {
-	return s.View(&catalogv1.Scope{AnyOf: []*catalogv1.Subscription{
-		{Repositories: []string{everything}}}}).Newest(s.Keep())
+	v := s.View(&catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}})
+	v.keep, v.rule = s.Keep(), s.KeepRule()
+	return v
 }
 
 // Hash returns the scope hash in the position of a group with this view.
@@ -96,7 +98,7 @@ func (v View) Pruned() uint64 { return v.snap.pruned }
 func (v View) Match(rec *catalogv1.Record) bool {
 	return rec.GetRevision() <= v.snap.position.Revision &&
 		(v.all || MatchScope(v.scope, rec.GetRepository())) &&
-		(v.keep == 0 || v.snap.Newest(v.keep).For(v.group).Has(RefOf(rec)))
+		(v.keep == 0 && v.rule == nil || v.snap.Newest(v.keep).For(v.group).Under(v.rule).Has(RefOf(rec)))
 }
 
 // Since yields the records of the view with a higher revision than the given one, in revision order,
@@ -157,7 +159,7 @@ func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
 		t := Tally{each: yield}
 		repo, within := "", false
-		newest := v.snap.Newest(v.keep).For(v.group)
+		newest := v.snap.Newest(v.keep).For(v.group).Under(v.rule)
 		for rec := range v.snap.Records() {
 			if t.done {
 				return

@@ -162,12 +162,13 @@ type Publish struct {
 	Digests      []string `yaml:"digests"`
 }
 
-// Subscribe selects what the group receives. Keep is how many of the newest tags of each repository its
+// Subscribe selects what the group receives. Keep is how many of the newest images of each repository its
 // registries have; 0 means all.
 type Subscribe struct {
 	Repositories []string `yaml:"repositories"`
 	Exclude      []string `yaml:"exclude"`
 	Keep         int      `yaml:"keep"`
+	Tags         Tags     `yaml:"tags"`
 	// Platforms of an index that this site's registry receives, as OS/ARCHITECTURE[/VARIANT]; empty means
 	// all.
 	Platforms []string `yaml:"platforms"`

@@ -365,6 +365,7 @@ func (c *Config) validatePolicy(v *validator) {
 		v.fail("subscribe.keep", "is only for groups below headquarters, because headquarters keeps all published images; remove it")
 	}
 	c.validatePlatforms(v)
+	c.validateTags(v)
 	if c.Subscribe.Keep < 0 {
 		v.fail("subscribe.keep", "is %d; write the number of tags to keep, or 0 for all", c.Subscribe.Keep)
 	}

@@ -304,8 +304,16 @@ func (s *Site) settings() (out []entry) {
 		out = append(out, entry{"publish", keys})
 	}
 	if sub := in.GetSubscribe(); sub != nil {
-		out = append(out, entry{"subscribe", []entry{list("repositories", sub.GetRepositories()),
-			list("exclude", sub.GetExclude()), {"keep", sub.GetKeep()}}})
+		keys := []entry{list("repositories", sub.GetRepositories()), list("exclude", sub.GetExclude()), {"keep", sub.GetKeep()}}
+		if f := sub.GetTags(); f != nil {
+			tags := config.Tags{Include: f.GetInclude(), Exclude: f.GetExclude()}
+			for _, r := range f.GetRules() {
+				tags.Rules = append(tags.Rules, config.TagRule{Repositories: r.GetRepositories(), Include: r.GetInclude(),
+					Exclude: r.GetExclude()})
+			}
+			keys = append(keys, entry{"tags", tags})
+		}
+		out = append(out, entry{"subscribe", keys})
 	}
 	if d := in.GetDrift(); d != nil {
 		out = append(out, entry{"drift", []entry{{"changed", d.GetChanged()}, {"deleted", d.GetDeleted()}}})

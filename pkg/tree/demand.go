@@ -64,7 +64,7 @@ func (n *Node) demands(snap *catalog.Snapshot) demands {
 		settings = snap.Settings()
 	}
 	own := subscriptionOf(settings)
-	if own.GetKeep() > 0 {
+	if own.GetKeep() > 0 || own.GetTags() != nil {
 		// The limit of tags applies to the group's own registries. The groups below may want more.
 		own = &catalogv1.Subscription{Repositories: own.Repositories, Exclude: own.Exclude}
 	}
@@ -105,7 +105,7 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 	known, _ := snap.Group(h.GetGroup())
 	g := &catalogv1.Group{
 		Path: h.GetGroup(), Labels: h.GetLabels(), Demand: catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
-		Sites: known.GetSites(), Keep: known.GetKeep(),
+		Sites: known.GetSites(), Keep: known.GetKeep(), KeepRule: known.GetKeepRule(),
 	}
 	changes, refusal := l.makeSpace(snap, g)
 	switch {

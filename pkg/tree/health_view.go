@@ -94,12 +94,12 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	}
 	add := func(
 		group string, labels map[string]string, demand *catalogv1.Scope, members []*catalogv1.GroupSite,
-		keep uint32,
+		keep uint32, rule *catalogv1.KeepRule,
 	) {
 		if !groups[group] {
 			v.Groups = append(v.Groups, &treev1.GroupHealth{
 				Group: group, State: health.Unknown, Reason: reason, Lost: group != n.cfg.Group, Labels: labels,
-				Demand: demand, Sites: members, Keep: keep})
+				Demand: demand, Sites: members, Keep: keep, KeepRule: rule})
 		}
 		for _, m := range members {
 			if !sites[m.Site] {
@@ -109,9 +109,9 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 			}
 		}
 	}
-	add(n.cfg.Group, snap.Settings().GetLabels(), nil, n.groupSites(snap), snap.Keep())
+	add(n.cfg.Group, snap.Settings().GetLabels(), nil, n.groupSites(snap), snap.Keep(), snap.KeepRule())
 	for g := range snap.Groups() {
-		add(g.Path, g.Labels, g.Demand, g.Sites, g.Keep)
+		add(g.Path, g.Labels, g.Demand, g.Sites, g.Keep, g.KeepRule)
 	}
 	v.sort()
 	return v

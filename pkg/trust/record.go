@@ -110,6 +110,11 @@ func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 	e.time(l.GetExpiredAt())
 	e.list(l.GetPurged())
 	e.time(l.GetPinnedUntil())
+	e.number(uint64(len(l.GetIndexes())))
+	for _, x := range l.GetIndexes() {
+		e.text(x.GetDigest())
+		e.list(x.GetChildren())
+	}
 	return e.Bytes()
 }
 

@@ -48,6 +48,17 @@ type Subscriptions struct {
 	AnyOf      []Subscription `json:"anyOf"`
 	// Keep is how many of the newest tags of each repository the group keeps; 0 means all.
 	Keep uint32 `json:"keep"`
+	// KeepsImages means that Keep counts images, each with all of its tags.
+	KeepsImages bool `json:"keepsImages,omitempty"`
+	// Tags are the lists of subscribe.tags. The first has no repositories, since it is the one for all.
+	Tags []TagRule `json:"tags,omitempty"`
+}
+
+// TagRule selects tags by patterns and version ranges.
+type TagRule struct {
+	Repositories []string `json:"repositories,omitempty"`
+	Include      []string `json:"include,omitempty"`
+	Exclude      []string `json:"exclude,omitempty"`
 }
 
 // Subscription selects repositories by pattern.
@@ -94,7 +105,7 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	}
 	switch r.GetKind() {
 	case "group":
-		d.Subscription = subscriptionsOf(r.GetDemand(), r.GetKeep())
+		d.Subscription = subscriptionsOf(r.GetDemand(), r.GetKeep(), r.GetKeepRule())
 		parents, fallbacks := append([]string{}, r.GetParents()...), append([]string{}, r.GetFallbackParents()...)
 		d.Parents, d.FallbackParents, d.Children = &parents, &fallbacks, groups(r.GetChildren())
 	case "site":
@@ -126,8 +137,14 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	return d
 }
 
-func subscriptionsOf(demand *catalogv1.Scope, keep uint32) *Subscriptions {
-	s := &Subscriptions{Everything: demand == nil, AnyOf: []Subscription{}, Keep: keep}
+func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
+	s := &Subscriptions{Everything: demand == nil, AnyOf: []Subscription{}, Keep: keep, KeepsImages: keep > 0 && rule != nil}
+	if f := rule.GetTags(); f != nil {
+		s.Tags = []TagRule{{Include: f.GetInclude(), Exclude: f.GetExclude()}}
+		for _, r := range f.GetRules() {
+			s.Tags = append(s.Tags, TagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude()})
+		}
+	}
 	for _, x := range demand.GetAnyOf() {
 		s.AnyOf = append(s.AnyOf, Subscription{Repositories: append([]string{}, x.GetRepositories()...),
 			Exclude: append([]string{}, x.GetExclude()...), Keep: x.GetKeep()})

@@ -107,7 +107,14 @@ func (d Describe) writeGroup(b *described) {
 	b.line("Last contact", ago(d.AsOf, g.LastContact))
 	if sub := d.Subscription; sub != nil {
 		b.list("Subscription:", sub.lines())
-		b.line("Keeps", keepText(sub.Keep))
+		if lines := sub.tagLines(); len(lines) > 0 {
+			b.list("Tags:", lines)
+		}
+		unit := "tag"
+		if sub.KeepsImages {
+			unit = "image"
+		}
+		b.line("Keeps", keepText(sub.Keep, unit))
 	}
 	var labels []string
 	for _, k := range slices.Sorted(maps.Keys(g.Labels)) {
@@ -161,18 +168,32 @@ func (s Subscriptions) lines() (out []string) {
 			text += " except " + strings.Join(x.Exclude, ", ")
 		}
 		if x.Keep > 0 {
-			text += ", " + keepText(x.Keep)
+			text += ", " + keepText(x.Keep, "tag")
 		}
 		out = append(out, text)
 	}
 	return out
 }
 
-func keepText(n uint32) string {
+func (s Subscriptions) tagLines() (out []string) {
+	for _, r := range s.Tags {
+		text := cmp.Or(strings.Join(r.Include, ", "), "all")
+		if len(r.Exclude) > 0 {
+			text += " except " + strings.Join(r.Exclude, ", ")
+		}
+		if len(r.Repositories) > 0 {
+			text = "in " + strings.Join(r.Repositories, ", ") + ": " + text
+		}
+		out = append(out, text)
+	}
+	return out
+}
+
+func keepText(n uint32, unit string) string {
 	if n == 0 {
 		return ""
 	}
-	return "the newest " + Plural(int(n), "tag") + " of each repository"
+	return "the newest " + Plural(int(n), unit) + " of each repository"
 }
 
 func (d Describe) writeSite(b *described) {

@@ -390,6 +390,12 @@ const zh = [
   // decisions about a ref
   ["the registry was not checked", "尚未检查镜像仓库"],
   ["the catalog here is older than the content of this site", "此处的目录比该站点的内容旧"],
+  ["subscribe.tags of %s does not select the tag %s", "{0} 的 subscribe.tags 未选中标签 {1}"],
+  ["change subscribe.tags in the configuration of all agents of %s, and restart them", "请在 {0} 所有代理的配置中修改 subscribe.tags，并重启代理"],
+  ["%s does not keep the image that this tag signs", "{0} 不保留此标签所签名的镜像"],
+  ["pin the image, or change subscribe.keep or subscribe.tags of %s", "请固定该镜像，或修改 {0} 的 subscribe.keep 或 subscribe.tags"],
+  ["subscribe.tags is set, but the agent of %s is too old for it, so the group may get all tags; upgrade that agent", "已设置 subscribe.tags，但 {0} 的代理版本过旧，该组可能收到所有标签；请升级该代理"],
+  ["subscribe.tags does not select it", "subscribe.tags 未选中此标签"],
   ["newer tags are kept", "只保留更新的标签"],
   ["set here before fanout was installed", "在安装 fanout 之前已在此设置"],
   ["the catalog has a newer version", "目录中有更新的版本"],

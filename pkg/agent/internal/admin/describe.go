@@ -196,6 +196,7 @@ func (p *Parts) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView)
 	for _, h := range view.Groups {
 		if h.GetGroup() == d.GetName() {
 			d.Demand, d.Keep, d.Parents, d.FallbackParents = h.GetDemand(), h.GetKeep(), h.GetParents(), h.GetFallbackParents()
+			d.KeepRule = h.GetKeepRule()
 			noteParents(d, h)
 		}
 	}

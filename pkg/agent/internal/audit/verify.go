@@ -91,7 +91,7 @@ func (x *Auditor) Verify(
 // shown yields the records that this site's registry should have.
 func (v *verifying) shown() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
-		kept := v.snap.Newest(v.snap.Keep()).For(v.site.Config.Group)
+		kept := v.snap.Newest(v.snap.Keep()).For(v.site.Config.Group).Under(v.snap.KeepRule())
 		for rec := range viewed(v.snap, WholeCatalog(), v.req.GetWithin()) {
 			if kept.Has(catalog.RefOf(rec)) && !yield(rec) {
 				return

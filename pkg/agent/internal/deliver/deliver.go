@@ -97,6 +97,10 @@ func (dr *Deliverer) Trim(ctx context.Context, rec *catalogv1.Record) error {
 	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}
-	dr.Events.Normal("Trimmed", ref.String(), "newer tags are kept")
+	why := "newer tags are kept"
+	if !dr.Desired.SelectedAt(dr.Config.Group, ref) {
+		why = "subscribe.tags does not select it"
+	}
+	dr.Events.Normal("Trimmed", ref.String(), why)
 	return dr.Refs.Trimmed(ref, rec.GetRevision())
 }

@@ -42,19 +42,19 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	return &View{Catalog: snapshot, Platforms: platforms, config: cfg}, nil
 }
 
-// Keeps reports whether this group's registries should show a ref. With subscribe.keep they show only the
-// newest tags.
+// Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they
+// show only some.
 func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
 
 // KeepsIn is Keeps for a given snapshot.
 func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
-	if snap.Keep() == 0 {
+	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return true
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptOf != snap {
-		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group)
+		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
 	}
 	return v.kept.Has(ref)
 }
@@ -66,7 +66,18 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 		return v.KeepsIn(snap, ref)
 	}
 	g, ok := snap.Group(group)
-	return !ok || snap.Newest(g.GetKeep()).For(group).Has(ref)
+	return !ok || snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule()).Has(ref)
+}
+
+// SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
+func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
+	snap := v.Catalog()
+	rule := snap.KeepRule()
+	if group != v.config.Group {
+		g, _ := snap.Group(group)
+		rule = g.GetKeepRule()
+	}
+	return snap.Newest(0).Under(rule).Selects(ref)
 }
 
 // Publishes reports whether a push to a ref is published automatically, by the current settings.

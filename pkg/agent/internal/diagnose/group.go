@@ -29,6 +29,10 @@ func (d *Doctor) checkSettings() Check {
 		return Warn(name, "the group's settings are not known here yet",
 			"wait until the group has a root, then check again")
 	}
+	if site := setup.IgnoresTags(d.Config, d.Desired); site != "" {
+		return Fail(name, "subscribe.tags is set, but the agent of "+site+" is too old for it, so the group may get all tags",
+			"upgrade that agent")
+	}
 	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
 		return Fail(name, "this site's configuration differs from the group's settings in "+key,
 			"set "+key+" to the same in the configuration of all members, and restart them")

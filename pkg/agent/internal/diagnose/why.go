@@ -129,7 +129,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 // compareRegistry sets what this site's registry has of a ref that counts as delivered.
 func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, rec *catalogv1.Record) {
 	if !catalog.Tombstone(rec) && !w.Desired.Keeps(ref) {
-		h.State, h.Trouble = "unsubscribed", notKept(w.Config.Group)
+		h.State, h.Trouble = "unsubscribed", w.whyNotKept(w.Config.Group, ref)
 		return
 	}
 	h.State, h.Digest = "delivered", catalog.TagDigest(rec)
@@ -190,6 +190,19 @@ func (w *Why) waitHere(h *adminv1.WhyHop) {
 	if why := w.Node.Withheld(); why != "" {
 		h.Reason, h.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
 	}
+}
+
+// whyNotKept names the setting by which a group does not show a tag.
+func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
+	switch {
+	case !w.Desired.SelectedAt(group, ref):
+		return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("subscribe.tags of %s does not select the tag %s", group, ref.Tag),
+			fmt.Sprintf("change subscribe.tags in the configuration of all agents of %s, and restart them", group))
+	case catalog.SignedDigest(ref.Tag) != "":
+		return causes.New(causes.CauseNotKept, fmt.Sprintf("%s does not keep the image that this tag signs", group),
+			fmt.Sprintf("pin the image, or change subscribe.keep or subscribe.tags of %s", group))
+	}
+	return notKept(group)
 }
 
 // notKept explains why a group does not show a tag that is too old.
@@ -341,5 +354,5 @@ func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *tre
 					"restart them", ref.Repository, g.GetGroup()))
 		}
 	}
-	return notKept(route[len(route)-1].GetGroup())
+	return w.whyNotKept(route[len(route)-1].GetGroup(), ref)
 }

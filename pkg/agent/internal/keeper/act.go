@@ -112,7 +112,7 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 	case reconcile.Deliver, reconcile.Remove:
 		return k.move(ctx, f, d)
 	case reconcile.Trim:
-		return k.Deliverer.Trim(ctx, f.rec)
+		return k.trim(ctx, f)
 	case reconcile.Adopt:
 		return k.adopt(ctx, f, d.Verdict)
 	case reconcile.Report:
@@ -153,6 +153,9 @@ func (k *Keeper) move(ctx context.Context, f *facts, d reconcile.Decision) (err 
 		err = k.Deliverer.Remove(ctx, f.rec, f.ours, f.since)
 	default:
 		err = k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	}
+	if err == nil {
+		k.queueSignatures(f.ref.Repository, f.ours)
 	}
 	if err != nil || d.Action == reconcile.Remove || !k.Config.Headquarters() {
 		return err

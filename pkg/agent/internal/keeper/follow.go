@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
@@ -52,6 +54,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	var seen uint64
 	var epoch, scope string
 	var keep uint32
+	var rule *catalogv1.KeepRule
 	taken := f.Desired.Takeovers()
 	deletions, freezes := deletionWatch{}, freezeWatch{}
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
@@ -71,8 +74,8 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			// Records with old revisions may be new here, so all are read.
 			epoch, scope, seen = pos.GetEpoch(), pos.GetScope(), 0
 		}
-		if snap.Keep() != keep {
-			keep, seen = snap.Keep(), 0
+		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
+			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
 		}
 		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
 			taken, seen = now, 0
@@ -111,10 +114,10 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) {
 	f.QueueKept(snap, changed)
 }
 
-// QueueKept handles all refs of the repositories in which something changed, if the group keeps only the newest
+// QueueKept handles all refs of the repositories in which something changed, if the group keeps only some
 // tags. A newer tag replaces an older one, and a deleted one lets an older one in.
 func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
-	if snap.Keep() == 0 {
+	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return
 	}
 	for repo := range changed {

@@ -55,6 +55,7 @@ type Registry interface {
 
 // Content is the index of what the registry has. *source.Local implements it.
 type Content interface {
+	Manifests(image string) []string
 	ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error)
 	IsIndexed(repo, digest string) (bool, error)
 }

@@ -157,6 +157,9 @@ func (o *Overview) siteState(
 	switch {
 	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.Desired.KeptAt(h.GetGroup(), ref):
 		s.State, s.Want = "unsubscribed", ""
+		if o.InScope(h.GetGroup(), ref.Repository) && !o.Desired.SelectedAt(h.GetGroup(), ref) {
+			s.Reason = "subscribe.tags of " + h.GetGroup() + " does not select the tag " + ref.Tag
+		}
 	case h.GetCloned():
 		s.State, s.Reason, s.Trouble = "unknown", h.GetReason(), Cloned(h.GetReason())
 	case pending.GetReferrers():

@@ -87,6 +87,9 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 			return nil, &causes.PolicyError{Ref: ref, Fault: fault}
 		}
 	}
+	if p.Desired.Catalog().Level() >= catalog.LifecycleLevel {
+		push.Children = p.Content.Manifests(push.GetTarget().GetDigest())[1:]
+	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}
 	rec, _, err := p.proposeRecord(ctx, "publishing", ref, change, actor)
 	return rec, err

@@ -45,7 +45,7 @@ type observer struct {
 	other    map[string]bool // groups whose catalog has another history
 	groups   map[string]*treev1.GroupHealth
 	sites    map[string][]*treev1.SiteHealth // by group
-	newest   map[uint32]*catalog.Newest      // by subscribe.keep
+	newest   map[string]*catalog.Newest      // by group
 	failures *failureCounter
 	receipt  func(*treev1.SiteHealth, *catalogv1.Record) string
 	// takeovers are the repositories that sites in shadow mode change
@@ -63,7 +63,7 @@ func NewObserver(
 	o := &observer{
 		own: own, now: now, snap: snap, pending: v.Pending, failures: failures, receipt: v.Receipt,
 		groups: map[string]*treev1.GroupHealth{}, sites: map[string][]*treev1.SiteHealth{},
-		newest: map[uint32]*catalog.Newest{}, other: map[string]bool{}, takeovers: catalog.Takeovers(snap.Access()),
+		newest: map[string]*catalog.Newest{}, other: map[string]bool{}, takeovers: catalog.Takeovers(snap.Access()),
 	}
 	for _, g := range v.Groups {
 		o.groups[g.GetGroup()] = g
@@ -362,14 +362,11 @@ func (o *observer) wanted(group *treev1.GroupHealth, ref catalog.Ref) bool {
 	if !catalog.MatchScope(demand, ref.Repository) {
 		return false
 	}
-	keep := group.GetKeep()
-	if keep == 0 {
-		return true
+	path := group.GetGroup()
+	if o.newest[path] == nil {
+		o.newest[path] = o.snap.Newest(group.GetKeep()).For(path).Under(group.GetKeepRule())
 	}
-	if o.newest[keep] == nil {
-		o.newest[keep] = o.snap.Newest(keep)
-	}
-	return o.newest[keep].For(group.GetGroup()).Has(ref)
+	return o.newest[path].Has(ref)
 }
 
 // Frozen describes the freeze, of a group or of one above it, that keeps the group from showing a rollout; empty if

@@ -45,12 +45,26 @@ func DifferentSetting(cfg *config.Config, v *desired.View) string {
 	return ""
 }
 
+// IgnoresTags returns a member of the group whose agent is too old for this site's subscribe.tags; empty: there is none.
+// Such a member delivers all tags. While it is root, the group's settings have no filter at all.
+func IgnoresTags(cfg *config.Config, v *desired.View) string {
+	if snap := v.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < catalog.LifecycleLevel {
+		for _, m := range snap.Members() {
+			if m.GetIncarnation() != "" && !m.GetRemoved() && m.GetLevel() < catalog.LifecycleLevel && m.GetSite() != cfg.Site {
+				return m.GetSite()
+			}
+		}
+	}
+	return ""
+}
+
 // settings returns the group's settings as a configuration has them.
 func settings(c *config.Config) *catalogv1.GroupSettings {
 	s := &catalogv1.GroupSettings{
 		Labels: c.Labels,
 		Subscribe: &catalogv1.Subscription{
 			Repositories: c.Subscribe.Repositories, Exclude: c.Subscribe.Exclude, Keep: uint32(c.Subscribe.Keep),
+			Tags: c.Subscribe.Tags.Filter(),
 		},
 		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
 		Siblings: c.Fabric.Siblings,

@@ -26,7 +26,7 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 			sites := slices.SortedFunc(slices.Values(h.Sites),
 				func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) })
 			out = append(out, &catalogv1.Group{Path: path, Labels: h.Labels, Demand: catalog.Union(h.Demand),
-				Sites: sites, Keep: h.Keep})
+				Sites: sites, Keep: h.Keep, KeepRule: h.KeepRule})
 		}
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
@@ -54,7 +54,7 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 		if e := t.groupAt(g.Path); e.seq == 0 || e.gone {
 			sites(g.Path, g.Sites)
 			t.set(e, &treev1.GroupHealth{Group: g.Path, State: Unreachable, Reason: reason, Lost: true,
-				Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep}, nil)
+				Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep, KeepRule: g.KeepRule}, nil)
 		}
 	}
 	t.dropForgotten(snap, group)
@@ -116,7 +116,8 @@ func (t *Table) Refuse(g *catalogv1.Group, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.groupAt(g.Path)
-	h := &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep}
+	h := &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep,
+		KeepRule: g.KeepRule}
 	if e.known() {
 		h = proto.CloneOf(e.msg.(*treev1.GroupHealth))
 		if e.via != nil && e.via.live && !h.Lost {

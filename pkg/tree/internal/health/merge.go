@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -279,6 +280,9 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		}
 		if err := catalog.ValidateScope(g.GetReceived()); err != nil {
 			return message.Errorf("received scope of group %s: %v", g.GetGroup(), err)
+		}
+		if size := proto.Size(g.GetKeepRule()); size > 2*tagfilter.MaxBytes {
+			return message.Errorf("subscribe.tags of group %s has %d bytes", g.GetGroup(), size)
 		}
 		if len(g.GetReason()) > message.MaxReason { // short texts may be shared, and must not be written to
 			g.Reason = message.Shorten(g.GetReason())

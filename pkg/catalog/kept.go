@@ -1,0 +1,89 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/tagfilter"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// KeepRule returns the rule that this group tells the groups above. It is nil if its registries have everything,
+// or if keep still counts tags. All members change to counting images at the same entry of the log. A filter of
+// tags does not wait for that: only the older members then deliver what it excludes.
+func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
+	tags := s.settings.GetSubscribe().GetTags()
+	if s.founded || tags == nil && (s.Keep() == 0 || s.groupLevel < LifecycleLevel) {
+		return nil
+	}
+	return &catalogv1.KeepRule{Tags: tags}
+}
+
+// Under changes the set to that of a group that reports a rule, and returns it. A nil rule changes nothing.
+// Otherwise only selected tags are in the set, and the number counts their images: all selected tags of the newest
+// images are in it. Pins are always in it, and are not counted. Signatures follow their images.
+func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
+	n.rule, n.out = rule, nil
+	return n
+}
+
+// Selects reports whether the filter of tags lets a ref into the set. It may still be too old.
+func (n *Newest) Selects(ref Ref) bool {
+	selects := tagfilter.For(n.rule.GetTags(), ref.Repository)
+	return selects == nil || SignedDigest(ref.Tag) != "" || PinnedDigest(ref.Tag) != "" || selects(ref.Tag)
+}
+
+// notKept returns the tags of a repository that are not in a set with a rule.
+func (n *Newest) notKept(repo string) map[string]bool {
+	out := map[string]bool{}
+	selects := tagfilter.For(n.rule.GetTags(), repo)
+	if selects == nil && n.keep == 0 {
+		return out
+	}
+	var shown, ahead []*catalogv1.Record
+	for rec := range n.snap.Repository(repo) {
+		switch {
+		case Tombstone(rec), SignedDigest(rec.Tag) != "", PinnedDigest(rec.Tag) != "":
+		case selects != nil && !selects(rec.Tag):
+			out[rec.Tag] = true
+		case n.keep == 0, rec.Revision > n.snap.position.Revision:
+		case n.group != "" && ShownBy(rec, n.group) == "":
+			ahead = append(ahead, rec)
+		default:
+			shown = append(shown, rec)
+		}
+	}
+	slices.SortFunc(shown, CompareAge)
+	oldest := n.keepFirst(shown, out)
+	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
+	n.keepFirst(ahead, out)
+	for _, rec := range ahead {
+		if oldest != nil && CompareAge(oldest, rec) < 0 {
+			out[rec.Tag] = true
+		}
+	}
+	n.snap.dropSignatures(repo, out)
+	return out
+}
+
+// keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the
+// last image that is kept, or nil if there is room for more.
+func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (last *catalogv1.Record) {
+	kept := map[string]bool{}
+	for _, rec := range records {
+		image := ShownBy(rec, n.group)
+		if image == "" {
+			image = knownDigests(rec)[0] // that of the top release
+		}
+		switch {
+		case kept[image]:
+		case last != nil:
+			out[rec.Tag] = true
+		default:
+			if kept[image] = true; len(kept) == int(n.keep) {
+				last = rec
+			}
+		}
+	}
+	return last
+}

@@ -1,0 +1,115 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/tagfilter"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Tags selects the tags that the group's registries show. Each entry is a pattern or a range of versions.
+type Tags struct {
+	// Include is empty for all tags.
+	Include []string `yaml:"include,omitempty"`
+	// Exclude applies to every repository.
+	Exclude []string `yaml:"exclude,omitempty"`
+	// Rules replace Include in the repositories that they name. A tag must be selected by one of them.
+	Rules []TagRule `yaml:"rules,omitempty"`
+}
+
+// TagRule selects tags in some repositories.
+type TagRule struct {
+	Repositories []string `yaml:"repositories"`
+	Include      []string `yaml:"include,omitempty"`
+	Exclude      []string `yaml:"exclude,omitempty"`
+}
+
+// Filter returns the tags as the group's settings have them; nil if all are selected.
+func (t Tags) Filter() *catalogv1.TagFilter {
+	if len(t.Include)+len(t.Exclude)+len(t.Rules) == 0 {
+		return nil
+	}
+	f := &catalogv1.TagFilter{Include: t.Include, Exclude: t.Exclude}
+	for _, r := range t.Rules {
+		f.Rules = append(f.Rules, &catalogv1.TagRule{Repositories: r.Repositories, Include: r.Include, Exclude: r.Exclude})
+	}
+	return f
+}
+
+// validateTags checks subscribe.tags.
+func (c *Config) validateTags(v *validator) {
+	const key = "subscribe.tags"
+	node, tags := v.value(key), c.Subscribe.Tags
+	switch size := proto.Size(tags.Filter()); {
+	case node == nil:
+		return
+	case c.Headquarters():
+		v.fail(key, "is only for groups below headquarters, because headquarters keeps all published images; remove it")
+		return
+	case isNull(node):
+		v.fail(key, "has no value; indent include, exclude or rules below it, or remove it")
+	case size > tagfilter.MaxBytes:
+		v.fail(key, "has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
+		return
+	}
+	v.tagLists(key, node)
+	for i, item := range v.items(key+".rules", valuesOf(node)["rules"]) {
+		path := fmt.Sprintf("%s.rules[%d]", key, i)
+		v.tagLists(path, item)
+		repositories := valuesOf(item)["repositories"]
+		if repositories == nil {
+			v.note(path, item.Line, "names no repositories; add repositories, such as [team/**]")
+		}
+		v.entries(path+".repositories", repositories, pattern.Repositories.Check)
+	}
+}
+
+// tagLists checks include and exclude in a mapping.
+func (v *validator) tagLists(path string, mapping *yaml.Node) {
+	for _, name := range []string{"include", "exclude"} {
+		list := valuesOf(mapping)[name]
+		if name == "exclude" && list != nil && list.Kind == yaml.SequenceNode && len(list.Content) == 0 {
+			continue // it says what it does
+		}
+		if err := tagfilter.CheckTogether(v.entries(path+"."+name, list, tagfilter.Check)); err != nil {
+			v.note(path+"."+name, list.Line, err.Error())
+		}
+	}
+}
+
+// entries checks the entries of a list, and returns the valid ones.
+func (v *validator) entries(path string, list *yaml.Node, check func(string) error) (valid []string) {
+	for _, item := range v.items(path, list) {
+		if err := check(item.Value); err != nil {
+			v.note(path, item.Line, err.Error())
+		} else {
+			valid = append(valid, item.Value)
+		}
+	}
+	return valid
+}
+
+// items returns the items of a list, if its key is there. The list and its items must have values, since the
+// decoder drops those that have none.
+func (v *validator) items(path string, list *yaml.Node) (items []*yaml.Node) {
+	if list == nil {
+		return nil
+	}
+	for _, item := range list.Content {
+		if item.Alias != nil {
+			item = item.Alias
+		}
+		items = append(items, item)
+	}
+	if len(items) == 0 || slices.ContainsFunc(items, isNull) {
+		v.note(path, list.Line, "is empty, or has an entry without a value; fill it, or remove it. Put an entry "+
+			"into quotes if it begins with *, > or !")
+		return nil
+	}
+	return items
+}
