@@ -80,6 +80,7 @@ type settings struct {
 	replaced []*link
 	// patterns are the repositories that are published or subscribed to, each with its rule.
 	patterns []pattern
+	tags     []tagRule
 	names    []rename.Rule
 	// deletes, changed and deleted are the values of publish.deletes and drift.
 	deletes, changed, deleted string
@@ -144,6 +145,7 @@ func (t *tree) settings(p *place) *settings {
 			}
 		}
 	}
+	s.selectTags()
 	s.limit()
 	s.names = p.names
 	return s
@@ -173,7 +175,11 @@ func (s *settings) take(l *link) {
 	}
 	s.rules = append(s.rules, l)
 	if l.to == s.place {
-		for _, text := range Differences(l.policy) {
+		differences := Differences
+		if _, _, ok := Tags(l.policy); ok && l.from.group != l.to.group {
+			differences = OtherDifferences
+		}
+		for _, text := range differences(l.policy) {
 			s.place.note("%s %s", l.policy.Name, text)
 		}
 	}

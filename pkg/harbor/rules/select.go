@@ -166,9 +166,9 @@ func Narrower(p *harbor.Policy) (notes []string) {
 			what = "does not send"
 		}
 		switch {
-		case text == "", f.Type == harbor.FilterTag && f.Excludes() && strings.HasPrefix(text, holds):
-		case f.Type == harbor.FilterTag && (f.Excludes() || text != "**" && text != "*"):
-			notes = append(notes, fmt.Sprintf("%s tags that match %s; fanout sends all tags of a repository. To keep only the newest ones, set subscribe.keep", what, text))
+		case text == "":
+		case limitsTags(f):
+			notes = append(notes, fmt.Sprintf("%s tags that match %s; fanout sends all tags of a repository, unless a group below headquarters sets subscribe.tags", what, text))
 		case f.Type == harbor.FilterLabel:
 			notes = append(notes, fmt.Sprintf("%s images with the labels %s; fanout does not know labels. Put such images into repositories of their own", what, text))
 		case f.Type == harbor.FilterResource && text != "artifact":

@@ -42,6 +42,7 @@ func (s *settings) text() []byte {
 	} else {
 		line("subscribe:")
 		s.list(&b)
+		s.writeTags(&b)
 		line("drift: # what to do about changes that somebody makes there: as Harbor's rules did")
 		line("  changed: %s", s.changed)
 		line("  deleted: %s", s.deleted)

@@ -51,7 +51,7 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []rule) (sup s
 		switch {
 		case !isBelow(g):
 			hq, groups = g.Group, append(groups, g.Group)
-		case slices.ContainsFunc(list, func(x rule) bool { return x.reaches(g) }):
+		case slices.ContainsFunc(list, func(x rule) bool { return x.reaches(g) || x.leaves(g) }):
 			groups = append(groups, g.Group)
 		}
 	}

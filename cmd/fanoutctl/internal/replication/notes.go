@@ -24,7 +24,7 @@ func some(names []string) string { return phrase.List(names, maxNamed) }
 // supply is what headquarters would deliver in place of some rules.
 type supply struct {
 	publish     *catalogv1.PublishSettings           // of headquarters; nil: not known
-	groups      map[string]*adminv1.DescribeResponse // the groups that the rules send to
+	groups      map[string]*adminv1.DescribeResponse // the groups that the rules connect
 	unpublished map[int64][]string                   // by rule: some repositories that only Harbor has
 }
 
@@ -119,7 +119,11 @@ func (r *review) checkLeftOver() {
 
 // checkSettings notes filters and triggers that fanout does not have, and who propagates deletions.
 func (r *review) checkSettings() {
-	for _, text := range rules.Differences(r.rule.policy) {
+	differences := rules.Differences
+	if r.tagsAgree() {
+		differences = rules.OtherDifferences
+	}
+	for _, text := range differences(r.rule.policy) {
 		r.note("the rule %s", text)
 	}
 	switch everywhere := r.supply.publish.GetDeletes() == "propagate"; {
@@ -141,13 +145,7 @@ func (r *review) checkMasters() {
 
 // checkSelection notes where the patterns of a takeover select more or less than the rule.
 func (r *review) checkSelection() {
-	var more []string
-	for _, ref := range r.images {
-		if r.rule.Repository(ref.Repository) && !r.rule.Tag(ref.Tag) {
-			more = append(more, ref.String())
-		}
-	}
-	r.noteList("fanout would also deliver %s", more)
+	r.checkTags()
 	r.noteList("fanout would also deliver %s, since no pattern leaves them out", r.rule.beyond)
 	r.noteList("of the repositories like %s, fanout would only deliver those that exist now", r.rule.alone)
 }

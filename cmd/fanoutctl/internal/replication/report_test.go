@@ -65,6 +65,12 @@ func TestReview(t *testing.T) {
 			f.group.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: patterns}}}
 		}
 	}
+	tags := func(rule string, include ...string) func(*facts) {
+		return func(f *facts) {
+			f.policy.Filters = append(f.policy.Filters, harbor.Filter{Type: harbor.FilterTag, Value: rule})
+			f.group.KeepRule = &catalogv1.KeepRule{Tags: &catalogv1.TagFilter{Include: include}}
+		}
+	}
 	for _, tt := range []struct {
 		change func(*facts)
 		note   string
@@ -76,6 +82,10 @@ func TestReview(t *testing.T) {
 		{func(f *facts) { f.policy.Namespace = "city" }, "fanout names a repository app/db, and the rule city/db", false},
 		{func(f *facts) { f.group.Keep = 1 }, "hq/gd keeps only the newest tags", false},
 		{func(f *facts) { f.group.Keep = 2 }, "", false},
+		{tags("1*", "1*"), "", false},
+		{tags("1*", "1*", "2"), "fanout would also deliver app/web:2", false},
+		{tags("?"), "the rule only sends tags that match ?", false},
+		{tags("**", "1*"), "nobody would deliver app/web:2 to hq/gd, whose subscribe.tags", true},
 		{subscribe("app/**"), "", false},
 		{subscribe("base/**"), "nobody would deliver app/** to hq/gd", true},
 		{subscribe("app/db"), "nobody would deliver app/web to hq/gd", true},
