@@ -3,12 +3,14 @@ package agent_test
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -131,5 +133,50 @@ func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
 		}
 		p.faulty.Wipe()
 		p.shows("prod/web:1", first)
+	})
+}
+
+func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		const quick = quickSweeps + "holds: {duration: 1m}\n"
+		sites := start(t,
+			spec{name: "hq", group: "hq", fake: true, extra: quick},
+			spec{name: "p", group: "hq/p", fake: true, extra: quick},
+			spec{name: "c", group: "hq/p/c", fake: true, extra: quick},
+			spec{name: "d", group: "hq/p/d", fake: true, extra: quick})
+		hq, p, c, d := sites["hq"], sites["p"], sites["c"], sites["d"]
+		one := image(100, 1)
+		hq.quiet("app/web:1", hq.push("app/web:1", one))
+		hq.quiet("app/web:2", hq.push("app/web:2", image(100, 1)))
+		hq.retain("app/web:1", "app/web:2")
+		c.record("app/web:2", "expired")
+		d.record("app/web:2", "expired")
+		d.kill()
+		p.retain("app/web:1", "app/web:2")
+		c.retain("app/web:1", "app/web:2")
+		d.retain("app/web:1")
+		time.Sleep(40 * time.Second)
+		hq.record("app/web:1", "expired") // the site that is away may have it
+
+		c.kill() // the two are never connected at the same time
+		d.start()
+		hq.record("app/web:1", "deleted")
+		hq.record("app/web:2", "expired")
+		c.start()
+		time.Sleep(time.Minute)
+		for _, s := range sites {
+			s.record("app/web:1", "unknown")
+		}
+		time.Sleep(15 * time.Second)
+		c.kill()
+		st, err := store.Open(store.Config{Dir: filepath.Join(c.dir, "data", "store"), SpoolBytes: mib, NoSync: true})
+		must(t, err)
+		_, known, err := st.RefState("app/web:1")
+		if must(t, errors.Join(err, st.Close())); known {
+			t.Error("the state of a pruned ref is still stored")
+		}
+		c.start()
+		hq.quiet("app/web:1", hq.push("app/web:1", one))
+		must(t, c.gone("app/web:2"))
 	})
 }

@@ -46,7 +46,11 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
 			continue
 		}
 		age := now.Sub(rec.GetPublishedAt().AsTime())
-		if age < least || rec.Revision > passed && age < tombstoneYear {
+		young := age < least
+		if catalog.Optional(rec) { // no site has the image, so there is nothing to undo
+			young = age < min(least, snap.HoldTime())
+		}
+		if young || rec.Revision > passed && age < tombstoneYear {
 			needless = min(needless, rec.Revision-1)
 			break
 		}
