@@ -149,3 +149,21 @@ func TestNoteDeletion_Limit(t *testing.T) {
 		}
 	}
 }
+
+func TestNewest_ExpiredImagesAreNotCounted(t *testing.T) {
+	r := newRetained(t)
+	var refs []Ref
+	for n := range 4 {
+		refs = append(refs, r.push(Ref{"app/web", fmt.Sprint(n)}, n))
+	}
+	r.note(refs[0], true)
+	r.note(refs[3], true)
+	r.expireAll(false)
+	kept := r.Snapshot().Newest(1)
+	kept.rule = &catalogv1.KeepRule{}
+	for n, want := range []bool{false, false, true, true} {
+		if kept.Has(refs[n]) != want {
+			t.Errorf("%s is kept: %t", refs[n], !want)
+		}
+	}
+}

@@ -79,6 +79,7 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (la
 		case kept[image]:
 		case last != nil:
 			out[rec.Tag] = true
+		case Expired(rec): // it is not counted, since a site may lack it
 		default:
 			if kept[image] = true; len(kept) == int(n.keep) {
 				last = rec
