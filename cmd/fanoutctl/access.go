@@ -110,7 +110,7 @@ var actions = map[string]string{
 	"conflicts settle": "SettleConflict", "deletions allow": "AllowDeletions", "deletions restore": "RestoreDeletions",
 	"policy apply": "SetPolicies", "policy delete": "SetPolicies", "plan apply": "SetPlan", "plan delete": "SetPlan", "release apply": "StartRollout", "release diff": "StartRollout",
 	"access apply": "SetAccess", "access delete": "SetAccess",
-	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify",
+	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",
 	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
 	"token create": "CreateToken", "token delete": "DeleteToken",

@@ -16,7 +16,7 @@ import (
 )
 
 func (a *app) unpublishCommand() *cobra.Command {
-	var wait, yes bool
+	var wait, yes, purge bool
 	cmd := &cobra.Command{
 		Use:   "unpublish REF",
 		Short: "Delete a tag at every site",
@@ -27,12 +27,19 @@ Deleting a tag again is harmless; the command reports that it is already deleted
 
 On a terminal, the command shows how many sites lose the tag and asks for confirmation.
 
+With --purge, every site also removes the image itself at once, even during a freeze, and nothing
+can restore it. Use it when a secret has leaked. REF may be deleted already, or be REPOSITORY@DIGEST
+if the tag has moved on. An image stays as long as another tag or a pin of the repository has it:
+the command then names them, and exits with 3. With --wait, it also exits with 3 if a site refuses
+or is too old. It does not wait for the garbage collection of the registries.
+
 Exit codes with --wait: 3 if the tag is deleted at some sites only and the others won't delete it,
 for example because someone changed the tag there and the configuration keeps such changes, or
 because all others had failed at the --timeout; 5 if deletions were still in progress at the
 --timeout. The deletion stays in effect in both cases.`,
 		Example: `  fanoutctl unpublish team/app:1.4
   fanoutctl unpublish team/app:1.4 --wait --timeout 10m
+  fanoutctl unpublish team/app:1.4 --purge --wait
   fanoutctl undo team/app:1.4`,
 		Args:              tagged,
 		ValidArgsFunction: a.completeRefs(1),
@@ -41,10 +48,14 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 			if err != nil {
 				return err
 			}
+			if purge {
+				return a.purge(cmd.Context(), ref, wait, !yes && a.asks)
+			}
 			return a.unpublish(cmd.Context(), ref, wait, !yes && a.asks)
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has deleted the tag")
+	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the image for good, without an undo")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }

@@ -44,6 +44,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/deliver": 16, "pkg/agent/internal/publish": 16, "pkg/agent/internal/audit": 16,
 	"pkg/agent/internal/overview": 17, "pkg/agent/internal/rollout": 16, "pkg/agent/internal/upkeep": 16,
 	"pkg/agent/internal/keeper": 17, "pkg/agent/internal/sweep": 17, "pkg/agent/internal/report": 18,
+	"pkg/agent/internal/purge":     16,
 	"pkg/agent/internal/diagnose":  18,
 	"pkg/agent/internal/expiry":    16,
 	"pkg/agent/internal/promotion": 19,

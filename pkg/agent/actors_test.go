@@ -456,5 +456,9 @@ func (f *actors) actsOnImages() []act {
 			_, err := c.AllowDeletions(ctx, &adminv1.AllowDeletionsRequest{Refs: []string{f.image}})
 			return err
 		}},
+		{method: "Purge", event: "Unpublished", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.Purge(ctx, &adminv1.PurgeRequest{Ref: f.image})
+			return err
+		}},
 	}
 }

@@ -43,6 +43,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/report"
@@ -137,6 +138,7 @@ type Agent struct {
 	overview         *overview.Overview
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher
+	purger           *purge.Purger
 	auditor          *audit.Auditor
 	keeper           *keeper.Keeper
 	follower         *keeper.Follower
@@ -306,6 +308,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	defer parts.Wait()
 	parts.Go(func() { a.follower.FollowCatalog(ctx) })
 	parts.Go(func() { a.expiry.Run(ctx) })
+	parts.Go(func() { a.purger.Run(ctx) })
 	if a.Registry == nil {
 		return
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -109,6 +110,10 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *promoted.In
 		Refs: a.refs, Content: a.content, Sites: a.sites, HoldContent: a.deliverer.HoldContent,
 		Failures: a.Queue.Failures, FirstSweep: a.Checks.FirstSweep(),
 		Summarize: a.explainer.Summarize, Scrub: a.Counts.Scrub, Events: a.Events, Logger: a.Logger,
+	}
+	a.purger = &purge.Purger{
+		Config: a.Config, Env: a.env, Node: a.Node, Registry: a.registry, Store: a.Store, Refs: a.refs, Queue: a.Queue,
+		Underway: underway.AddDigests, Explainer: a.explainer, Changed: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.publisher, err = publish.Open(publish.Deps{
 		Config: a.Config, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
@@ -212,7 +217,7 @@ func (a *Agent) buildReports() error {
 		Version: a.Version, Incarnation: a.Store.Incarnation(), OpenSince: a.RegistryOpenSince, Config: a.Config, Env: a.env,
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
-		Comparing: a.sweeper.Comparing, Faults: a.faults.All, RenewalProblem: a.issuer.Problem,
+		Comparing: a.sweeper.Comparing, Faults: a.faults.All, RenewalProblem: a.issuer.Problem, Purges: a.purger.Report,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

@@ -99,6 +99,26 @@ func (s *Store) Manifest(digest string) (Manifest, error) {
 	return m, nil
 }
 
+// RemoveManifests removes manifests from the cache, if it has them.
+func (s *Store) RemoveManifests(digests ...string) error {
+	err := s.cache.update("cache.manifests.delete", func(tx *bolt.Tx) error {
+		for _, digest := range digests {
+			k, err := parseDigest(digest)
+			if err == nil {
+				err = manifestTx{tx}.remove(k)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("removing manifests: %w", err)
+	}
+	return nil
+}
+
 // HasManifest reports whether a manifest is stored.
 func (s *Store) HasManifest(digest string) (has bool, err error) {
 	k, err := parseDigest(digest)

@@ -161,6 +161,8 @@ type Where struct {
 	Unread []UnreadRegistry `json:"unread,omitempty"`
 	// Size of the image in bytes; absent if it is not known.
 	Size int64 `json:"size,omitempty"`
+	// Purged are the digests of the images, if the ref was purged.
+	Purged []string `json:"purged,omitempty"`
 	// Tags are all tags of the repository, the newest first, if no tag was given. The rest of the document is then
 	// about the tag "latest", and empty if there is none.
 	Tags []Image `json:"tags,omitempty"`
@@ -185,6 +187,8 @@ type Site struct {
 	Held        string     `json:"held,omitempty"` // the digest that waits for a promotion or a wave there
 	// RegistryRef is the ref in the site's registry, if the repository has another name there.
 	RegistryRef string `json:"registryRef,omitempty"`
+	// Purge is the state of the purge at the site, if the ref was purged: see Purged.
+	Purge string `json:"purge,omitempty"`
 	// Confirmed means that the site has just asked its registry for Digest, instead of a report from which it follows.
 	Confirmed bool `json:"confirmed,omitempty"`
 }
@@ -438,7 +442,7 @@ func WhereOf(r *adminv1.WhereResponse) Where {
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Revision: r.GetRevision(), Digest: r.GetDigest(), AsOf: moment(r.GetAsOf()),
 		Held: r.GetHeld(), Sites: SitesOf(r.GetSites()), Unpublished: unpublishedOf(r.GetUnpublished()),
 		Notes: r.GetNotes(), Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
-		Size: r.GetSize(),
+		Size: r.GetSize(), Purged: r.GetPurged(),
 	}
 }
 
@@ -453,7 +457,7 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 			NextAttempt: moment(s.GetNextAttempt()), Attempts: s.GetAttempts(),
 			Cause: s.GetTrouble().GetCause(), ExactCause: s.GetTrouble().GetExactCause(),
 			Summary: s.GetTrouble().GetSummary(), Mend: s.GetTrouble().GetMend(), Held: s.GetHeld(),
-			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(),
+			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
 		})
 	}
 	return sites

@@ -23,6 +23,11 @@ type Unpublish struct {
 	Sites     *[]Site    `json:"sites,omitempty"` // with --wait; "delivered" means that the tag is deleted there
 	// AsOf is the time of Sites.
 	AsOf *time.Time `json:"asOf,omitempty"`
+	// Purged are the digests of the images, with --purge. KeptBy are the other refs of the repository that have one of
+	// them, which is then not removed. Elsewhere are such refs of other repositories.
+	Purged    []string `json:"purged,omitempty"`
+	KeptBy    []string `json:"keptBy,omitempty"`
+	Elsewhere []string `json:"elsewhere,omitempty"`
 }
 
 // UnpublishOf converts a response.
@@ -36,6 +41,9 @@ func UnpublishOf(r *adminv1.UnpublishResponse) Unpublish {
 
 // Text returns what was deleted, and until when it can be restored.
 func (u Unpublish) Text(s Style) string {
+	if len(u.Purged) > 0 {
+		return u.purgeText(s)
+	}
 	ref := s.paint(bold, Clean(u.Ref))
 	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s", ref, count(u.Revision), Clean(u.Digest))
 	if u.Already {

@@ -36,13 +36,13 @@ func (s Style) paint(code, text string) string {
 // stateColor returns the color for a state of a site or ref. The name of the state is always shown too.
 func stateColor(state string) string {
 	switch state {
-	case "synced", "delivered":
+	case "synced", "delivered", Purged:
 		return green
-	case "syncing", "delivering":
+	case "syncing", "delivering", PurgeAwaitsGC:
 		return cyan
 	case "behind", "waiting", "held":
 		return yellow
-	case "degraded", "conflict", "failed", "drifted", "unpublished", "unreachable":
+	case "degraded", "conflict", "failed", "drifted", "unpublished", "unreachable", PurgeKept, PurgeRefused, PurgeTooOld:
 		return red
 	default: // witness, unsubscribed, unknown, and states of newer agents
 		return dim

@@ -21,6 +21,8 @@ func (w Where) Text(s Style) string {
 	switch {
 	case w.Held != "":
 		target = cmp.Or(target, "none") + " → " + w.Held + " (held)"
+	case len(w.Purged) > 0:
+		target, summary = "purge of "+strings.Join(w.Purged, ", "), PurgeSummary(w.Sites)
 	case target == "":
 		delivered, total := deliveredAt(w.Sites)
 		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
@@ -74,7 +76,7 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 			digest = cmp.Or(digest, none) + " → " + digests.Short(next)
 		}
 		rows = append(rows, []cell{
-			plain(x.Site), plain(x.Group), state(x.State), plain(digest), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
+			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(digest), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
 			plain(x.why(now)),
 		})
 		if renamed {

@@ -31,6 +31,8 @@ const zh = {
   "SiteCloned": "站点被克隆",
   "GroupThawed": "组已解冻",
   "Held": "内容已就位",
+  "Purged": "镜像已清除",
+  "PurgeRefused": "清除被拒绝",
   "HoldsKept": "保留标签不可删除",
   "LeadershipMoved": "根已移交",
   "Lost": "内容丢失",

@@ -67,11 +67,15 @@ func (s *Server) unpublish(
 				return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 			}
 		}
-		return &adminv1.UnpublishResponse{
+		resp := &adminv1.UnpublishResponse{
 			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
 			UndoUntil: timestamppb.New(s.Parts.Desired.UndoUntil(rec)),
 			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
-		}, nil
+		}
+		if catalog.IsPurge(rec) {
+			resp.UndoUntil = nil
+		}
+		return resp, nil
 	})
 }
 
@@ -98,6 +102,10 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 				ref, s.Parts.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
 		rec = s.Parts.Desired.Project(rec) // an expired record may have releases
+		if catalog.IsPurge(rec) || s.Parts.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
+			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
+				"push another image", ref)
+		}
 		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}

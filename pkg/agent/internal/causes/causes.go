@@ -37,6 +37,7 @@ const (
 	causeShadow    = "shadow-mode"
 	causeTogether  = "moves-together"
 	causeShared    = "shared-storage"
+	causePurge     = "purge-blocked"
 	CauseOlder     = "older-version" // also of errors
 
 	// The agent that answers a question finds these, not the site itself.

@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -45,6 +46,18 @@ func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
 	}
 	return New(CauseExpired, "that registry has deleted the tag, and other sites still get the image",
 		fmt.Sprintf("to get it back there, run fanoutctl deletions restore %s", ref))
+}
+
+// PurgeBlocked explains that tags which a purge does not delete need its image.
+func PurgeBlocked(tags []string) *treev1.Trouble {
+	return New(causePurge, "the image stays, since other tags in that registry need it: "+phrase.List(tags, 5),
+		"delete these tags in the site's registry, or purge them if they are published")
+}
+
+// PurgeUnknown explains that a site only deletes the tag of a purge.
+func PurgeUnknown(site string) *treev1.Trouble {
+	return New(CauseOlder, "the image stays, since the agent there, or one above it, is too old to purge",
+		"upgrade the agent of "+site+", and those above it")
 }
 
 // Shadow explains a tag that a site in shadow mode leaves as it is.

@@ -82,6 +82,10 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		return err
 	}
 	defer d.site.Underway.add(d)()
+	// A purge waits for the deliveries that are under way, so this comes after that.
+	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.rec.GetTarget().GetDigest()) {
+		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
+	}
 	for range maxPlans {
 		err = d.runPlan(ctx)
 		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {

@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // WhereNow is Where after asking the sites themselves, if the request does not forbid that. A watch asks less often.
@@ -93,6 +94,8 @@ func (o *Overview) correct(s *adminv1.SiteRef, raw *catalogv1.Record, r trust.Re
 	rec := catalog.Project(raw, s.GetGroup())
 	fanouts := s.GetDigest() == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), s.GetDigest())
 	switch {
+	case catalog.Purges(raw, s.GetDigest()):
+		s.State, s.Purge, s.Reason = "waiting", view.PurgeWaits, DescribeChange(s.GetDigest())
 	case want == "" && (!fanouts || s.GetGroup() == grouppath.Headquarters(s.GetGroup())):
 		s.Reason = "the tag was set there after its deletion" // which is carried out
 	case r.Accepted:

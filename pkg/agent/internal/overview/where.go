@@ -40,6 +40,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	}
 	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
 	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
+	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
 	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(w.Sites, rec.GetOrigin())
 	}
@@ -132,6 +133,7 @@ func (o *Overview) siteRef(
 	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() string,
 ) *adminv1.SiteRef {
 	s := o.siteState(view, h, ref, raw, again)
+	addPurge(s, h, raw)
 	if s.GetState() != "unsubscribed" {
 		s.RegistryRef = naming.RefAt(h, ref)
 	}

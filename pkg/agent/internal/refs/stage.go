@@ -38,6 +38,9 @@ func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
 
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
+	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
+		return Purged, nil
+	}
 	highest := Unwanted
 	for raw := range snap.Repository(repo) {
 		stage, err := t.stageIn(snap, raw, digest)

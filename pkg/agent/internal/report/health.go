@@ -90,6 +90,8 @@ type Health struct {
 	Comparing func() bool
 	// Faults returns the settings that can't do what their author meant.
 	Faults func() []faults.Fault
+	// Purges returns how far this site is with each purge.
+	Purges func() *treev1.PurgeReport
 	// RenewalProblem returns why this site's certificate is not renewed, or "".
 	RenewalProblem func() string
 
@@ -190,6 +192,7 @@ func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64
 	if state.Err != nil {
 		h.RegistryFailingSince = words.Timestamp(state.Since)
 	}
+	h.Purges = r.Purges()
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
 	for _, f := range r.Faults() {
@@ -278,8 +281,12 @@ func (r *Health) setPendingProblem(
 	refused := selectRefs(pending, func(p *treev1.PendingRef) bool {
 		return p.GetState() == refs.Unpublished && p.GetAttempts() > 0
 	})
+	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetTrouble() != nil })
 	h.State = "degraded"
 	switch {
+	case purge >= 0:
+		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
+		h.Reason = "a purged image is still here: " + h.GetTrouble().GetSummary()
 	case failed.n > 0:
 		h.Reason, h.Trouble = describeFailure(failed,
 			pending[failed.first]), causes.PendingProblem(pending[failed.first])

@@ -82,6 +82,9 @@ func (srv *Server) Authorize(
 func (srv *Server) checkUnder(
 	ctx context.Context, ref catalog.Ref, root *catalogv1.Descriptor, digests []string, elsewhere findManifest,
 ) error {
+	if srv.Node.Catalog().Purged(ref.Repository, root.GetDigest()) {
+		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, root.GetDigest())
+	}
 	set, err := srv.Local.closureWith(ctx, digests, root, func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := srv.manifestOr(ctx, ref.Repository, d, elsewhere)
 		return registry.Manifest(m), err

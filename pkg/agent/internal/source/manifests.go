@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -103,6 +104,9 @@ var errEnough = errors.New("enough manifests")
 
 // Closure returns the cached manifests under a record, up to maxSentAlong.
 func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
+	if catalog.IsPurge(rec) {
+		return nil
+	}
 	var out []*transferv1.Manifest
 	size := 0
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {

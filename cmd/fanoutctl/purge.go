@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// purge removes the images of a ref everywhere. With ask, it first asks on the terminal.
+func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
+	if p := pasted.Parse(ref); p.Digest != "" && p.Whole() != "" { // the image is meant, whatever its tag shows now
+		ref = catalog.PinRef(p.Whole(), p.Digest).String()
+	}
+	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		if ask {
+			if err := a.confirmPurge(ctx, c, ref); err != nil {
+				return err
+			}
+		}
+		r, err := client.Call(a.traced(ctx), c.Purge, &adminv1.PurgeRequest{Ref: ref})
+		if err != nil {
+			return err
+		}
+		doc := view.PurgeOf(r)
+		if wait && len(doc.KeptBy) == 0 {
+			err = a.awaitPurge(ctx, c, ref, &doc)
+		}
+		if err := a.print(doc); err != nil {
+			return err
+		}
+		if a.flags.output == "table" && doc.Sites != nil && missing(*doc.Sites) > 0 {
+			if _, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil)); err != nil {
+				return err
+			}
+		}
+		return purgeVerdict(doc, err)
+	})
+}
+
+// confirmPurge shows what a purge removes and what it does not, and asks.
+func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) error {
+	r, err := client.Call(ctx, c.Purge, &adminv1.PurgeRequest{Ref: ref, DryRun: true})
+	if err != nil || r.GetDeletion().GetAlready() {
+		return err
+	}
+	fmt.Fprintln(a.stderr, "Images: "+view.Clean(strings.Join(r.GetPurged(), ", ")))
+	for _, line := range view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere()) {
+		fmt.Fprintln(a.stderr, view.Clean(line))
+	}
+	return a.confirm(ctx, fmt.Sprintf("Purge %s at every site at once, also at frozen ones? This can't be undone.",
+		view.Clean(r.GetDeletion().GetRef())), "nothing was purged")
+}
+
+// awaitPurge watches a purge until no site will do more by itself, except its garbage collection. It adds the last state
+// to doc.
+func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc *view.Unpublish) error {
+	if repository, _, ok := strings.Cut(doc.Ref, ":"); ok && len(doc.Purged) == 1 && !strings.Contains(doc.Ref, "@") {
+		ref = catalog.PinRef(repository, doc.Purged[0]).String() // a push to the tag does not replace this one
+	}
+	p := a.newProgress([]string{doc.Ref}, true)
+	defer p.close()
+	came, over := false, errors.New("over")
+	err := a.persist(ctx, c, &came, func(text string) { p.note(0, text) }, func(ctx context.Context) error {
+		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(w *adminv1.WhereResponse) error {
+			if came = true; w.GetNoRoot() != "" || w.GetRevision() < doc.Revision {
+				return nil
+			}
+			if len(w.GetPurged()) == 0 {
+				return fmt.Errorf("it was published again in the meantime, as revision %d", w.GetRevision())
+			}
+			sites, asOf := view.SitesOf(w.GetSites()), w.GetAsOf().AsTime().Truncate(time.Second)
+			doc.Sites, doc.AsOf = &sites, &asOf
+			t := tallyOf(sites)
+			p.show(0, share(t.delivered, t.total), view.PurgeSummary(sites), 0)
+			if slices.ContainsFunc(sites, func(s view.Site) bool {
+				return s.State != "unsubscribed" && (s.Purge == "" || s.Purge == view.PurgeWaits)
+			}) {
+				return nil
+			}
+			return over
+		})
+	})
+	if errors.Is(err, over) {
+		return nil
+	} else if err == nil {
+		err = errors.New("the agent closed the connection")
+	}
+	return explain(ctx, c, err)
+}
+
+// purgeVerdict returns the error for the result of a purge, with the exit code. err is that of the wait.
+func purgeVerdict(doc view.Unpublish, err error) error {
+	fail := func(code int, text string) error {
+		return &exitError{code: code, text: fmt.Sprintf("%s: purge recorded as revision %d, but %s", doc.Ref, doc.Revision, text),
+			hint: "To see each site, run: fanoutctl where " + doc.Ref}
+	}
+	switch {
+	case len(doc.KeptBy) > 0:
+		return fail(exitPartial, "the image stays, since it is also "+doc.KeptBy[0])
+	case errors.Is(err, errTimeout):
+		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
+	case err != nil:
+		return fail(exitFailed, "the wait ended: "+err.Error())
+	case doc.Sites != nil && missing(*doc.Sites) > 0:
+		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
+	}
+	return nil
+}

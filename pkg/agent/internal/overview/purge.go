@@ -1,0 +1,107 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Purge describes the purge of a record, or what a purge of it would be.
+func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
+	ref := catalog.RefOf(rec)
+	r := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: typed(ref)}}
+	if d := r.Deletion; catalog.IsPurge(rec) {
+		d.Digest, d.Revision = rec.GetTarget().GetDigest(), rec.GetRevision()
+		d.DeletedBy, d.DeletedAt = rec.GetPublishedBy(), rec.GetPublishedAt()
+	} else {
+		for _, image := range catalog.Images(rec) {
+			r.Purged = append(r.Purged, image.Descriptor.GetDigest())
+		}
+	}
+	for other := range o.Node.Catalog().Having(r.Purged) {
+		if other.GetRepository() != ref.Repository {
+			r.Elsewhere = append(r.Elsewhere, typed(catalog.RefOf(other)))
+		} else if other.GetTag() != ref.Tag {
+			r.KeptBy = append(r.KeptBy, typed(catalog.RefOf(other)))
+		}
+	}
+	return r
+}
+
+// typed returns a ref as people write it.
+func typed(ref catalog.Ref) string {
+	if digest := catalog.PinnedDigest(ref.Tag); digest != "" {
+		return ref.Repository + "@" + digest
+	}
+	return ref.String()
+}
+
+// purgeNotes says what keeps the images of a purge. Of another record, it names the images that were purged.
+func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
+	if catalog.IsPurge(rec) {
+		r := o.Purge(rec)
+		return view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere())
+	}
+	snap := o.Node.Catalog()
+	digests := slices.Clone(rec.GetHistory())
+	for _, image := range catalog.Images(rec) {
+		digests = append(digests, image.Descriptor.GetDigest())
+	}
+	for _, digest := range digests {
+		switch pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest)); {
+		case !catalog.IsPurge(pin):
+		case desired.HasContent(rec, digest):
+			notes = append(notes, fmt.Sprintf("%s was purged, but stays as long as this tag has it; to remove it, run: "+
+				"fanoutctl unpublish %s --purge", digest, catalog.RefOf(rec)))
+		default:
+			notes = append(notes, fmt.Sprintf("an earlier image of it was purged; to see each site, run: fanoutctl where %s",
+				typed(catalog.RefOf(pin))))
+		}
+	}
+	return notes
+}
+
+// addPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
+// older agent also reports that it has deleted the tag.
+func addPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
+	if !catalog.IsPurge(rec) || s.GetState() == "unsubscribed" || s.GetState() == "unknown" {
+		return
+	}
+	report, revision, deleted := h.GetPurges(), rec.GetRevision(), s.GetState() == "delivered"
+	set := func(state, purge, reason string, t *treev1.Trouble) {
+		s.State, s.Purge, s.Reason, s.Trouble = state, purge, reason, t
+	}
+	open := new(treev1.OpenPurge)
+	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
+		open = report.GetOpen()[i]
+	}
+	switch state, t := open.GetState(), open.GetTrouble(); {
+	case slices.Contains(report.GetDone(), revision) && deleted:
+		s.Purge = view.Purged
+	case state == view.PurgeAwaitsGC && deleted:
+		set("delivered", state, "the image is deleted; its layers stay until the registry's garbage collection", nil)
+	case state == view.PurgeKept:
+		set("accepted", state, "the image stays, since another tag or a pin has it", nil)
+	case IsSilent(h) && !deleted:
+		s.Purge = view.PurgeWaits
+	case state == view.PurgeRefused:
+		set("failed", state, t.GetSummary(), t)
+	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
+		t = causes.PurgeUnknown(h.GetSite())
+		set("accepted", view.PurgeTooOld, t.GetSummary(), t)
+	case t != nil:
+		set("waiting", view.PurgeWaits, t.GetSummary(), t)
+	case deleted:
+		set("waiting", view.PurgeWaits, "the tag is deleted, and the image is not removed yet", nil)
+	default:
+		s.Purge = view.PurgeWaits
+	}
+}

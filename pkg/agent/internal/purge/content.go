@@ -1,0 +1,98 @@
+package purge
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// content is a set of manifests and blobs. Unlike a closure it may have gaps: a site may have only some platforms of an
+// image, or only a part of it.
+type content struct {
+	manifests, blobs []string // in the order in which they were added
+	has              map[string]bool
+}
+
+// reader returns a manifest. It has no content if this site can't read it.
+type reader func(ctx context.Context, digest string) (registry.Manifest, error)
+
+// include adds digests.
+func (c *content) include(manifests, blobs []string) {
+	if c.has == nil {
+		c.has = map[string]bool{}
+	}
+	add := func(to *[]string, digests []string) {
+		for _, d := range digests {
+			if !c.has[d] {
+				c.has[d], *to = true, append(*to, d)
+			}
+		}
+	}
+	add(&c.manifests, manifests)
+	add(&c.blobs, blobs)
+}
+
+// add adds manifests and everything under them.
+func (c *content) add(ctx context.Context, read reader, roots ...string) error {
+	next := len(c.manifests)
+	for c.include(roots, nil); next < len(c.manifests); next++ {
+		m, err := read(ctx, c.manifests[next])
+		if err != nil {
+			return err
+		}
+		if p, err := registry.ParseManifest(m); err == nil {
+			c.include(digestsOf(p.Children), digestsOf(slices.Concat(p.Blobs, p.Foreign)))
+		}
+	}
+	return nil
+}
+
+// without returns the digests that are not in the set.
+func (c *content) without(digests []string) []string {
+	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return c.has[d] })
+}
+
+func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
+	for _, d := range list {
+		digests = append(digests, d.GetDigest())
+	}
+	return digests
+}
+
+// liveRoots returns the images that a record has for any group, and their referrers.
+func liveRoots(rec *catalogv1.Record) (roots []string) {
+	for _, t := range catalog.Content(rec) {
+		roots = append(append(roots, t.Descriptor.GetDigest()), digestsOf(t.Referrers)...)
+	}
+	return roots
+}
+
+// neededByCatalog returns what the records of all repositories need, as far as their manifests are in the cache.
+func (p *Purger) neededByCatalog() *content {
+	needed := new(content)
+	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, _ := p.Store.Manifest(digest)
+		return registry.Manifest(m), nil
+	}
+	for rec := range p.Node.Catalog().Records() {
+		_ = needed.add(context.Background(), cached, liveRoots(rec)...) // cached returns no error
+	}
+	return needed
+}
+
+// read is the reader for the cache and the repository. It adds nothing to the cache.
+func (i *image) read(ctx context.Context, digest string) (registry.Manifest, error) {
+	if m, err := i.Store.Manifest(digest); err == nil || i.Registry == nil {
+		return registry.Manifest(m), nil
+	}
+	m, err := i.Registry.Manifest(ctx, i.repo, digest)
+	if errors.Is(err, registry.ErrPullRule) || errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest) {
+		return registry.Manifest{}, nil
+	}
+	return m, unlessAbsent(err)
+}

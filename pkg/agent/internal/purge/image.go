@@ -1,0 +1,376 @@
+package purge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// noteKeys is the prefix of the store's keys for notes. The repository, "@" and the digest follow.
+	noteKeys = "purge/"
+	// collectionCheck is the time between two questions for the layers of a purged image. Harbor does not collect a blob
+	// within two hours after such a question, so they must be rare, and not at the same time each day.
+	collectionCheck = 7 * time.Hour
+)
+
+// errBusy means that a transfer still writes the image, or that the catalog has just changed.
+var errBusy = errors.New("the image is in use")
+
+// usedError lists the tags in the registry that need the image, and that a purge must not delete.
+type usedError []string
+
+func (e usedError) Error() string { return "the image is used by " + strings.Join(e, ", ") }
+
+// note is what the store has of a purged image. It is written before anything is deleted, since only the manifests say
+// what belongs to the image.
+type note struct {
+	Manifests []string // each before its children
+	Blobs     []string // after the removal: those that the registry may still have
+	Removed   bool
+	AskAt     time.Time // when the registry is asked for the blobs
+}
+
+// image is one attempt to remove one image.
+type image struct {
+	*Purger
+	rec          *catalogv1.Record
+	repo, digest string
+	named        catalog.Ref // for messages: a tag that shows the image, if there is one
+	note         note
+}
+
+// remove removes what is left of the image, and returns its state.
+func (i *image) remove(ctx context.Context) (string, error) {
+	if !i.Config.Headquarters() {
+		if err := i.Node.CheckRecord(i.rec); err != nil {
+			return "", err
+		}
+	}
+	if i.isKept() {
+		return view.PurgeKept, i.Store.PutValue(i.key(), nil)
+	}
+	if err := i.Store.ReadValue(i.key(), &i.note); err != nil {
+		return "", err
+	}
+	if err := i.stopDeliveries(); err != nil {
+		return "", err
+	}
+	present, err := i.isPresent(ctx)
+	if err == nil && (present || !i.note.Removed) {
+		err = i.removeAll(ctx, present)
+	}
+	if err != nil {
+		return "", err
+	}
+	return i.checkCollected(ctx)
+}
+
+func (i *image) key() string { return noteKeys + i.repo + "@" + i.digest }
+
+// isKept reports whether a record has the image now.
+func (i *image) isKept() bool {
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		if desired.HasContent(rec, i.digest) {
+			return true
+		}
+	}
+	return false
+}
+
+// had reports whether a record had the image before.
+func (i *image) had(rec *catalogv1.Record) bool {
+	return rec.GetTarget().GetDigest() == i.digest || slices.Contains(rec.GetHistory(), i.digest)
+}
+
+// stopDeliveries returns errBusy while a delivery of the image runs, and ends it. No new one begins.
+func (i *image) stopDeliveries() error {
+	underway := map[string]bool{}
+	if i.Underway(i.repo, underway); !underway[i.digest] {
+		return nil
+	}
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		if i.had(rec) {
+			i.Refs.Unkeep(catalog.RefOf(rec))
+		}
+	}
+	return errBusy
+}
+
+// isPresent reports whether the registry has the image, in its repository or under a hold.
+func (i *image) isPresent(ctx context.Context) (bool, error) {
+	if i.Registry == nil {
+		return false, nil
+	}
+	if held, err := i.Registry.HasHold(i.repo, i.digest); held || err != nil {
+		return held, err
+	}
+	return i.has(ctx, i.digest)
+}
+
+// has reports whether the repository has a manifest.
+func (i *image) has(ctx context.Context, digest string) (bool, error) {
+	_, err := i.Registry.Resolve(ctx, i.repo, digest)
+	if err == nil || errors.Is(err, registry.ErrPullRule) {
+		return true, nil
+	}
+	return false, unlessAbsent(err)
+}
+
+// unlessAbsent returns an error, unless it says that there is nothing to remove.
+func unlessAbsent(err error) error {
+	if errors.Is(err, registry.ErrNotFound) || errors.Is(err, store.ErrNotFound) || local.IsClosed(err) {
+		return nil
+	}
+	return err
+}
+
+// removeAll removes the image from the caches, and from the registry even if that fails.
+func (i *image) removeAll(ctx context.Context, present bool) error {
+	if err := i.survey(ctx); err != nil {
+		return err
+	}
+	needed := i.neededByCatalog()
+	err := i.dropCached(needed)
+	if i.Registry != nil {
+		err = errors.Join(i.deleteManifests(ctx), i.releaseHold(ctx), err)
+	}
+	if err != nil {
+		return err
+	}
+	if i.note.Removed, i.note.AskAt = true, time.Now(); present {
+		i.note.AskAt = time.Now().Add(i.askEvery())
+		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
+	}
+	i.note.Blobs = needed.without(i.note.Blobs)
+	if err := i.Store.Forget(i.repo, i.note.Blobs...); err != nil {
+		return err
+	}
+	return i.Store.WriteValue(i.key(), i.note)
+}
+
+// survey adds everything under the image and its referrers to the note, and stores that.
+func (i *image) survey(ctx context.Context) error {
+	var found content
+	roots := []string{i.digest}
+	if i.rec.GetTarget().GetDigest() == i.digest {
+		roots = digestsOf(desired.Roots(i.rec))
+	}
+	for asked := 0; len(roots) > 0; {
+		if err := found.add(ctx, i.read, roots...); err != nil {
+			return err
+		}
+		for roots = nil; i.Registry != nil && asked < len(found.manifests); asked++ {
+			referrers, err := i.Registry.Referrers(ctx, i.repo, found.manifests[asked])
+			if err := unlessAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
+				return err
+			}
+			roots = append(roots, digestsOf(referrers)...)
+		}
+	}
+	found.include(i.note.Manifests, i.note.Blobs)
+	i.note = note{Manifests: found.manifests, Blobs: found.blobs}
+	return i.Store.WriteValue(i.key(), i.note)
+}
+
+// dropCached removes from the spool and the cache of manifests what only this image needs. If its manifest is not known
+// here, any complete blob that no record needs may be one of its layers.
+func (i *image) dropCached(needed *content) error {
+	spool, blobs := i.Store.Spool(), i.note.Blobs
+	if len(blobs) == 0 {
+		for _, b := range spool.List() {
+			if b.Committed {
+				blobs = append(blobs, b.Digest)
+			}
+		}
+	}
+	var errs []error
+	for _, digest := range needed.without(blobs) {
+		if err := spool.Remove(digest, nil); errors.Is(err, store.ErrBusy) {
+			errs = append(errs, errBusy)
+		} else {
+			errs = append(errs, unlessAbsent(err))
+		}
+	}
+	return errors.Join(append(errs, i.Store.RemoveManifests(needed.without(i.note.Manifests)...))...)
+}
+
+// deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them.
+// Blobs are left to the registry, which alone knows all that needs them.
+func (i *image) deleteManifests(ctx context.Context) error {
+	tags, err := i.readTags(ctx)
+	if err != nil {
+		return err
+	}
+	own, needed, err := i.sortTags(ctx, tags)
+	if err != nil {
+		return err
+	}
+	if i.isKept() { // it was pushed again meanwhile
+		return errBusy
+	}
+	for _, digest := range needed.without(i.note.Manifests) {
+		for _, d := range []string{tags[registry.FallbackTag(digest)], digest} {
+			if err := i.deleteManifest(ctx, d); err != nil {
+				return err
+			}
+		}
+	}
+	for _, ref := range own {
+		i.Queue.Add(work.KeyOf(ref))
+	}
+	return nil
+}
+
+// releaseHold releases the hold of the image, if there is one.
+func (i *image) releaseHold(ctx context.Context) error {
+	if held, err := i.Registry.HasHold(i.repo, i.digest); !held {
+		return err
+	}
+	return i.Registry.ReleaseHold(ctx, i.repo, i.digest)
+}
+
+// deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.
+func (i *image) deleteManifest(ctx context.Context, digest string) error {
+	if digest == "" {
+		return nil
+	}
+	has, err := i.has(ctx, digest)
+	if has {
+		err = unlessAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest))
+	}
+	if err != nil {
+		return err
+	}
+	return i.Store.Forget(i.repo, digest)
+}
+
+// readTags returns the tags of the repository with their digests.
+func (i *image) readTags(ctx context.Context) (map[string]string, error) {
+	tags, err := i.Registry.TagDigests(ctx, i.repo)
+	if err != nil {
+		return nil, unlessAbsent(err)
+	}
+	for tag, digest := range tags {
+		if digest == "" {
+			if tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag}); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return tags, nil
+}
+
+// sortTags returns the tags that go with the image, and the manifests that the other tags and the records of the
+// repository need. It returns a usedError if they need the image itself.
+func (i *image) sortTags(ctx context.Context, tags map[string]string) (own []catalog.Ref, needed *content, err error) {
+	var users usedError
+	needed = new(content)
+	need := func(ref catalog.Ref, roots ...string) error {
+		var under content
+		err := under.add(ctx, i.read, roots...)
+		if needed.include(under.manifests, nil); under.has[i.digest] && !slices.Contains(users, ref.String()) {
+			users = append(users, ref.String())
+		}
+		return err
+	}
+	for _, tag := range slices.Sorted(maps.Keys(tags)) {
+		ref, shown := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
+		if _, fallback := registry.IsFallbackTag(tag); fallback || shown == "" ||
+			shown == i.digest && registry.IsHoldTag(tag) {
+			continue
+		}
+		if shown == i.digest {
+			if ours, err := i.isOurs(ref); err != nil {
+				return nil, nil, err
+			} else if ours {
+				own, i.named = append(own, ref), ref
+				continue
+			}
+			i.Queue.Add(work.KeyOf(ref))
+		}
+		if err := need(ref, shown); err != nil {
+			return nil, nil, err
+		}
+	}
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		if err := need(catalog.RefOf(rec), liveRoots(rec)...); err != nil {
+			return nil, nil, err
+		}
+	}
+	if len(users) > 0 {
+		return nil, nil, users
+	}
+	return own, needed, nil
+}
+
+// isOurs reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
+// delivered or published may be a new push, and the keeper decides about it.
+func (i *image) isOurs(ref catalog.Ref) (bool, error) {
+	st, err := i.Refs.Stored(ref)
+	snap := i.Node.Catalog()
+	rec, _ := snap.Get(ref)
+	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.In(snap).BaseRevision <= snap.Position().GetRevision()
+	return delivered || !i.Config.Headquarters() && i.had(rec), err
+}
+
+// checkCollected returns the state of an image whose manifests are gone.
+func (i *image) checkCollected(ctx context.Context) (string, error) {
+	n := &i.note
+	if i.Registry != nil && len(n.Blobs) > 0 && !time.Now().Before(n.AskAt) {
+		// The image that replaces this one mostly has some of its layers.
+		for n.Blobs = i.neededByCatalog().without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
+			_, err := i.Registry.StatBlob(ctx, i.repo, n.Blobs[0])
+			if err == nil {
+				break
+			}
+			if unlessAbsent(err) != nil {
+				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
+			}
+		}
+		n.AskAt = time.Now().Add(i.askEvery())
+		if err := i.Store.WriteValue(i.key(), n); err != nil {
+			return "", err
+		}
+	}
+	if i.Registry != nil && len(n.Blobs) > 0 {
+		return view.PurgeAwaitsGC, nil
+	}
+	return view.Purged, nil
+}
+
+// askEvery returns the time between two questions for blobs. The embedded registry, too, takes a question for a use.
+func (p *Purger) askEvery() time.Duration {
+	if r := p.Config.Registry; r.Type == "embedded" {
+		return r.GC.Grace + 2*r.GC.Interval
+	}
+	return collectionCheck
+}
+
+// forgetEnded removes the notes of the images that no task lists.
+func (p *Purger) forgetEnded() error {
+	notes, err := p.Store.Values(noteKeys)
+	for ref, t := range p.tasks {
+		for _, digest := range t.rec.GetLifecycle().GetPurged() {
+			delete(notes, ref.Repository+"@"+digest)
+		}
+	}
+	for key := range notes {
+		err = errors.Join(err, p.Store.PutValue(noteKeys+key, nil))
+	}
+	return err
+}

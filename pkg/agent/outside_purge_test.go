@@ -1,0 +1,186 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+func (s *site) purge(ref string) *adminv1.PurgeResponse {
+	s.t.Helper()
+	r, err := s.admin.Purge(s.t.Context(), &adminv1.PurgeRequest{Ref: ref})
+	must(s.t, err)
+	return r
+}
+
+// lacks waits until the site's registry has none of some manifests.
+func (s *site) lacks(repo string, digests ...string) {
+	s.t.Helper()
+	for _, d := range digests {
+		eventually(s.t, s.name+" has removed "+d, func() error { return s.gone(repo + ":" + d) })
+	}
+}
+
+// spooled reports whether the site's spool has a blob, or a part of it.
+func (s *site) spooled(blob []byte) bool {
+	files, err := filepath.Glob(filepath.Join(s.dir, "data/store/spool/*", strings.TrimPrefix(registry.DigestOf(blob), "sha256:")+"*"))
+	must(s.t, err)
+	return len(files) > 0
+}
+
+func purgeIs(state string, words ...string) func(view.Site) error {
+	return func(w view.Site) error {
+		if w.Purge != state {
+			return fmt.Errorf("the purge is not %s", state)
+		}
+		return says(w.Reason, words...)
+	}
+}
+
+// The city is away during the purge, and the fix is pushed to the same tag before it returns. The province is frozen.
+func TestPurge(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		const collects = ", gc: {interval: 5s, grace: 10s}"
+		sites := start(t, spec{name: "hq", group: "hq", keys: collects}, spec{name: "gd", group: "hq/gd", keys: collects},
+			spec{name: "sz", group: "hq/gd/sz", keys: collects})
+		hq, gd, sz := sites["hq"], sites["gd"], sites["sz"]
+		base, secret := registrytest.Bytes(1, 1000), registrytest.Bytes(2, 1000)
+		leaky, shared := registrytest.NewImage(1, base, secret), registrytest.NewImage(2, base)
+		index := registrytest.Image{Manifest: registrytest.NewIndex(leaky.Manifest, shared.Manifest)}
+		sbom := registrytest.NewArtifact("application/spdx+json", "sbom", &leaky.Manifest)
+		hq.push("app/web:0", shared)
+		for _, img := range []registrytest.Image{leaky, sbom} {
+			hq.push("app/web:"+img.Manifest.Digest, img)
+		}
+		leaked := hq.push("app/web:1", index)
+		hq.quiet("app/web:1", leaked)
+		if !gd.spooled(secret) {
+			t.Fatal("the layer did not pass through the spool")
+		}
+		_, err := gd.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Reason: "fair", Until: timestamppb.New(time.Now().Add(time.Hour))})
+		must(t, err)
+		sz.kill()
+
+		if r := hq.purge("app/web:1"); !slices.Equal(r.GetPurged(), []string{leaked}) || len(r.GetKeptBy()) > 0 {
+			t.Fatalf("purged %v", r)
+		}
+		hq.where("app/web:1", "gd", purgeIs(view.PurgeAwaitsGC))
+		hq.where("app/web:1", "sz", purgeIs(view.PurgeWaits))
+		if _, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"}); err == nil || says(err.Error(), "purged") != nil {
+			t.Errorf("undo: %v", err)
+		}
+		fixed := hq.push("app/web:1", registrytest.NewImage(3, base))
+		hq.where("app/web:1", "hq", func(w view.Site) error { return says(w.Digest, fixed) })
+		sz.start()
+
+		for _, s := range sites {
+			hq.where(catalog.PinRef("app/web", leaked).String(), s.name, purgeIs(view.Purged))
+			s.lacks("app/web", leaked, leaky.Manifest.Digest, sbom.Manifest.Digest)
+			if _, err := s.registry.StatBlob(t.Context(), "app/web", registry.DigestOf(secret)); !errors.Is(err, registry.ErrNotFound) {
+				t.Errorf("%s has the layer: %v", s.name, err)
+			}
+			if s.spooled(secret) {
+				t.Errorf("the spool of %s has the layer", s.name)
+			}
+			s.shows("app/web:0", shared.Manifest.Digest)
+		}
+		if !gd.spooled(base) {
+			t.Error("a layer that other images need has left the spool")
+		}
+	})
+}
+
+// Whatever keeps an image is named, and the purge continues when that is gone.
+func TestPurge_Obstacles(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		const often = "sweep: {interval: 20s}\ndrift: {changed: accept, deleted: accept}\n"
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, extra: often})
+		hq, gd := sites["hq"], sites["gd"]
+		img := image(1000, 1)
+		leaked := img.Manifest.Digest
+		for _, ref := range []string{"app/web:1", "app/web:latest", "app/copy:1"} {
+			hq.quiet(ref, hq.push(ref, img))
+		}
+		r := hq.purge("app/web:1")
+		if !slices.Equal(r.GetKeptBy(), []string{"app/web:latest"}) || !slices.Equal(r.GetElsewhere(), []string{"app/copy:1"}) {
+			t.Fatalf("purged %v", r)
+		}
+		hq.where("app/web:1", "gd", purgeIs(view.PurgeKept))
+		gd.shows("app/web:latest", leaked)
+		w, err := ask[view.Where](hq, "where?ref=app/web:1")
+		must(t, errors.Join(err, says(strings.Join(w.Notes, "\n"), "NOT removed", "fanoutctl unpublish app/web:latest --purge")))
+
+		gd.push("app/web:mine", img)
+		hq.quiet("app/web:latest", hq.push("app/web:latest", image(1000, 1)))
+		hq.lacks("app/web", leaked)
+		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web:mine"))
+		hq.treeSays("gd", "degraded", "a purged image is still here")
+
+		must(t, gd.registry.DeleteTag(t.Context(), "app/web", "mine"))
+		gd.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = true })
+		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "read-only"))
+		gd.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = false })
+		hq.where("app/web:1", "gd", inState("delivered"))
+		gd.shows("app/copy:1", leaked)
+
+		gd.push("app/web:1", img) // as from a backup
+		gd.lacks("app/web", leaked)
+
+		hq.push("app/web:1", img) // on purpose
+		hq.quiet("app/web:1", leaked)
+		time.Sleep(time.Minute)
+		gd.shows("app/web:1", leaked)
+	})
+}
+
+// An image whose tag has moved on is purged by its digest, also from the spool of a site that is in the middle of it.
+func TestPurge_ByDigest(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "limits: {download: 800kbps}\n"})
+		hq, gd := sites["hq"], sites["gd"]
+		secret := registrytest.Bytes(1, 4*mib)
+		leaked := hq.push("app/web:1", registrytest.NewImage(1, secret))
+		eventually(t, "the transfer has begun", func() error {
+			if !gd.spooled(secret) {
+				return os.ErrNotExist
+			}
+			return nil
+		})
+		fixed := hq.push("app/web:1", image(1000, 1))
+		hq.where("app/web:1", "hq", func(w view.Site) error { return says(w.Digest, fixed) })
+
+		typo := &adminv1.PurgeRequest{Ref: catalog.PinRef("app/web", registry.DigestOf(nil)).String()}
+		if _, err := hq.admin.Purge(t.Context(), typo); err == nil || says(err.Error(), "check the digest") != nil {
+			t.Errorf("an unknown digest: %v", err)
+		}
+		began, pin := time.Now(), catalog.PinRef("app/web", leaked).String()
+		if r := hq.purge(pin); r.GetDeletion().GetRef() != "app/web@"+leaked || r.GetDeletion().GetAlready() {
+			t.Errorf("purged %v", r)
+		}
+		hq.where(pin, "gd", func(w view.Site) error { return says(w.State, "delivered") })
+		if gd.spooled(secret) || time.Since(began) > 20*time.Second {
+			t.Errorf("after %s, the spool has the layer: %t", time.Since(began), gd.spooled(secret))
+		}
+		gd.shows("app/web:1", fixed)
+		hq.lacks("app/web", leaked)
+		gd.lacks("app/web", leaked)
+		if !hq.purge(pin).GetDeletion().GetAlready() {
+			t.Error("the second purge changed something")
+		}
+	})
+}

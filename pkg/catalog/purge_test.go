@@ -1,0 +1,61 @@
+package catalog
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+func (r *retained) purgeOf(ref Ref) *catalogv1.Change {
+	return &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{Purge: true,
+		Revision: r.position.Revision + 1, Expect: r.record(ref).GetRevision(), Repository: ref.Repository, Tag: ref.Tag}}}
+}
+
+func TestPurge_OutlivesTheTag(t *testing.T) {
+	r := newRetained(t)
+	ref, leaked := r.push(Ref{"app/web", "1"}, 1), numbered(1)
+	signature := r.push(Ref{"app/web", "sha256-" + leaked[len(digestAlgo):] + ".att"}, 9)
+	if res := r.Apply(&catalogv1.Command{Level: LifecycleLevel - 1, Changes: []*catalogv1.Change{r.purgeOf(ref)}}); res[0].Err == nil {
+		t.Fatal("it was purged below the feature level")
+	}
+	r.must(r.purgeOf(ref))
+	if !IsPurge(r.record(ref)) || !r.purged("app/web", numbered(9)) || !Tombstone(r.record(signature)) {
+		t.Fatalf("the records are %v and %v", r.record(ref), r.record(signature))
+	}
+	if err := r.do(r.purgeOf(ref)); !errors.Is(err, ErrUnchanged) {
+		t.Errorf("a second purge: %v", err)
+	}
+	r.push(ref, 2)
+	undo := &catalogv1.Publish{Revision: r.position.Revision + 1, Repository: "app/web", Tag: "2", Group: "hq",
+		Target: &catalogv1.Descriptor{Digest: leaked}}
+	if err := r.do(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: undo}}); !errors.Is(err, ErrInvalid) {
+		t.Errorf("the image came back without a push: %v", err)
+	}
+	prune := func(after time.Duration) {
+		r.now = r.now.Add(after)
+		r.push(Ref{"app/other", "1"}, int(r.position.Revision))
+		r.must(&catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: &catalogv1.Prune{Through: r.position.Revision}}})
+	}
+	if prune(30 * 24 * time.Hour); !r.purged("app/web", leaked) {
+		t.Error("a push and a prune have ended the purge")
+	}
+	if prune(purgeAge); r.record(PinRef("app/web", leaked)) != nil {
+		t.Error("the purge is never pruned")
+	}
+}
+
+func TestPurge_WaitsForOtherRecords(t *testing.T) {
+	r := newRetained(t)
+	ref, pin := r.push(Ref{"app/web", "1"}, 1), r.push(PinRef("app/web", numbered(1)), 1)
+	latest := r.push(Ref{"app/web", "latest"}, 1)
+	for _, next := range []Ref{ref, pin} {
+		if r.must(r.purgeOf(next)); r.purged("app/web", numbered(1)) || Tombstone(r.record(latest)) {
+			t.Fatalf("the purge of %s has taken the image of %s", next, latest)
+		}
+	}
+	if r.push(latest, 2); !r.purged("app/web", numbered(1)) {
+		t.Error("the image stays without a record")
+	}
+}

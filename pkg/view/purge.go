@@ -1,0 +1,89 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/phrase"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// The states of a purge at a site.
+const (
+	// Purged means that nothing is left of the image.
+	Purged = "purged"
+	// PurgeAwaitsGC means that the image is deleted, and that the registry may still have its layers.
+	PurgeAwaitsGC = "awaiting-gc"
+	// PurgeWaits means that the site has not removed the image yet.
+	PurgeWaits = "waiting"
+	// PurgeKept means that the image stays, since another record of the repository has it.
+	PurgeKept = "kept"
+	// PurgeRefused means that the image stays until a person acts.
+	PurgeRefused = "refused"
+	// PurgeTooOld means that the site only deletes the tag, since an agent must be upgraded.
+	PurgeTooOld = "too-old"
+)
+
+// maxSameImage bounds the refs that a warning names.
+const maxSameImage = 10
+
+// PurgeOf converts a response.
+func PurgeOf(r *adminv1.PurgeResponse) Unpublish {
+	u := UnpublishOf(r.GetDeletion())
+	u.Purged, u.KeptBy, u.Elsewhere = r.GetPurged(), r.GetKeptBy(), r.GetElsewhere()
+	return u
+}
+
+// PurgeWarnings returns what a purge does not remove: keptBy are the refs of its repository that have the same image, and
+// elsewhere those of other repositories.
+func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
+	warn := func(text string, refs []string) {
+		if len(refs) > 0 {
+			lines = append(lines, fmt.Sprintf(text, phrase.List(refs, maxSameImage)))
+		}
+		for _, ref := range refs[:min(len(refs), maxSameImage)] {
+			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
+		}
+	}
+	warn("The image is NOT removed, since it is also %s. To remove it, run:", keptBy)
+	warn("The same image stays in other repositories, as %s. To remove it there, run:", elsewhere)
+	return lines
+}
+
+// purgeText is Text for a purge.
+func (u Unpublish) purgeText(s Style) string {
+	ref, images := s.paint(bold, Clean(u.Ref)), Clean(strings.Join(u.Purged, ", "))
+	text := fmt.Sprintf("The purge of %s was recorded as revision %s, and can't be undone.", ref, count(u.Revision))
+	if u.Already {
+		text = fmt.Sprintf("The purge of %s was already recorded as revision %s, by %s at %s; nothing was changed.", ref,
+			count(u.Revision), Clean(u.DeletedBy), stamp(u.DeletedAt))
+	}
+	text += "\nImages: " + images + "\n"
+	for _, line := range PurgeWarnings(u.KeptBy, u.Elsewhere) {
+		text += s.paint(yellow, Clean(line)) + "\n"
+	}
+	if u.Sites != nil {
+		text += "Now " + PurgeSummary(*u.Sites) + "\n"
+	}
+	return text + "Layers that other images have stay, and so do copies that were pulled: replace any secret that has leaked.\n" +
+		"To see each site, run: fanoutctl where " + Clean(u.Ref) + "\n"
+}
+
+// PurgeSummary counts the sites by the state of a purge.
+func PurgeSummary(sites []Site) string {
+	_, total := deliveredAt(sites)
+	counts := map[string]int{}
+	for _, x := range sites {
+		counts[x.Purge]++
+	}
+	text := fmt.Sprintf("purged at %d of %s", counts[Purged], Plural(total, "site"))
+	for _, x := range [][2]string{
+		{PurgeAwaitsGC, "deleted and awaiting garbage collection"}, {PurgeWaits, "waiting"},
+		{PurgeKept, "kept by another tag"}, {PurgeRefused, "refused"}, {PurgeTooOld, "agent too old"},
+	} {
+		if n := counts[x[0]]; n > 0 {
+			text += fmt.Sprintf(", %s at %d", x[1], n)
+		}
+	}
+	return text
+}
