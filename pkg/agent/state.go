@@ -112,7 +112,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	}
 	a.registry = &local.Registry{
 		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
-		Tenant: a.Names.Tenant,
+		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms,
 	}
 	return address, err
 }
@@ -173,7 +173,7 @@ func (a *Agent) claimNames() error {
 	if a.Names.Rules == nil {
 		return nil
 	}
-	for _, repo := range append([]string{registry.MarkerRepository, registry.ScratchRepository}, repos...) {
+	for _, repo := range append([]string{registry.MarkerRepository, registry.ScratchRepository, registry.HeldRepository}, repos...) {
 		if has, err := a.refs.Shows(repo); err != nil {
 			return err
 		} else if has || desired.OwnRepository(repo) {

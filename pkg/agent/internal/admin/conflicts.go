@@ -224,6 +224,9 @@ func (s *Server) localImage(
 	if s.Parts.Registry == nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Parts.Config.Site)
 	}
+	if err := s.Parts.Registry.Restore(ctx, ref.Repository, digest); err != nil {
+		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+	}
 	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err == nil {
 		err = s.Parts.Auditor.CheckContent(ctx, ref, target)

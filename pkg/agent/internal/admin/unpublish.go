@@ -133,9 +133,10 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 func (s *Server) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Parts.Registry != nil {
-		target, _, err := s.Parts.Content.ReadClosure(ctx, ref.Repository, digest)
+		at := catalog.Ref{Repository: s.Parts.Registry.PlaceOf(ref.Repository, digest), Tag: ref.Tag}
+		target, _, err := s.Parts.Content.ReadClosure(ctx, at.Repository, digest)
 		if err == nil {
-			err = s.Parts.Auditor.CheckContent(ctx, ref, target)
+			err = s.Parts.Auditor.CheckContent(ctx, at, target)
 		}
 		if err == nil {
 			return nil

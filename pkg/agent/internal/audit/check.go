@@ -170,6 +170,7 @@ func (c *checker) checkAhead(ctx context.Context, raw, rec *catalogv1.Record) ([
 		if t.Descriptor.GetDigest() == catalog.TagDigest(rec) {
 			continue
 		}
+		c.enter(c.site.Registry.PlaceOf(raw.GetRepository(), t.Descriptor.GetDigest()))
 		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
 			if err := c.checkRoot(ctx, raw, root, l.add); err != nil {
 				return l.list, err

@@ -22,6 +22,8 @@ import (
 type heldContent struct {
 	// rec has the ref, the target and its referrers, and the revision for requesting them from other sites.
 	rec *catalogv1.Record
+	// place is the repository that has the hold.
+	place string
 	// why is a sentence that says why it is held.
 	why string
 	// alone is set if other sites may not have it.
@@ -66,40 +68,48 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
 			}
 		}
 	}
+	for i, h := range out {
+		out[i].place = x.Registry.PlaceOf(h.rec.GetRepository(), h.rec.GetTarget().GetDigest())
+	}
 	return out, nil
 }
 
 // checkHeld checks held content and the tag that holds it. It returns an error only if ctx ended.
 func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
-	c.enter(h.rec.GetRepository())
+	c.enter(h.place)
 	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
 	for _, root := range desired.Roots(h.rec) {
 		if err := c.checkRoot(ctx, h.rec, root, l.add); err != nil {
 			return l.list, err
 		}
 	}
-	t, err := c.checkHoldTag(ctx, h.rec.GetTarget().GetDigest())
+	t, err := c.checkHoldTag(ctx, h.rec.GetRepository(), h.rec.GetTarget().GetDigest())
 	if t != nil {
 		l.add(true, h.rec.GetTarget().GetDigest(), t)
 	}
 	return l.list, err
 }
 
-// checkHoldTag checks the tag that holds a manifest in the repository.
-func (c *checker) checkHoldTag(ctx context.Context, digest string) (*local.Fault, error) {
-	d, err := c.site.Registry.Resolve(ctx, c.repo, local.HoldTag(digest))
+// checkHoldTag checks the tag that holds a manifest of a repository.
+func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local.Fault, error) {
+	hold := local.HoldRef(c.repo, repo, digest)
+	name := hold.Tag
+	if c.repo != repo {
+		name = hold.String()
+	}
+	d, err := c.site.Registry.Resolve(ctx, hold.Repository, hold.Tag)
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
 		return &local.Fault{
 			Kind:   local.KindMissingTag,
-			Reason: "the tag " + local.HoldTag(digest) + ", which protects it from garbage collection, is gone",
+			Reason: "the tag " + name + ", which protects it from garbage collection, is gone",
 		}, nil
 	case err == nil && d.GetDigest() != digest:
 		return &local.Fault{
 			Kind:   local.KindOtherDigest,
-			Reason: "the tag " + local.HoldTag(digest) + ", which should protect it from garbage collection, shows " + d.GetDigest(),
+			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + d.GetDigest(),
 		}, nil
 	}
 	return nil, nil // a tag that can't be read is no defect: the content was checked

@@ -2,6 +2,7 @@ package audit
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -9,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
@@ -34,7 +36,8 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 		switch d.Kind {
 		case local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes, local.KindMissingReferrer,
 			local.KindUnreadable:
-			if err := x.Store.Forget(d.Ref.Repository, d.Digest); err != nil {
+			err := errors.Join(x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
+			if err != nil {
 				return obstacles, err
 			}
 		}
@@ -66,6 +69,10 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
 	err = x.Registry.DeleteBlob(ctx, d.Ref.Repository, d.Digest)
+	if x.Registry.HasPrivateHolds(d.Ref.Repository) && x.Registry.DeleteBlob(ctx, registry.HeldRepository, d.Digest) == nil &&
+		errors.Is(err, registry.ErrNotFound) {
+		err = nil
+	}
 	switch {
 	case ctx.Err() != nil:
 		return "", ctx.Err()

@@ -11,7 +11,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -50,14 +49,17 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubItem {
 	w := &window{after: after, before: before, items: map[string]*scrubItem{}}
 	snap := x.Desired.Catalog()
-	walk := func(rec *catalogv1.Record) {
+	walk := func(rec *catalogv1.Record, t catalog.Target) {
 		repo := rec.GetRepository()
+		if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
+			repo = x.Registry.PlaceOf(repo, t.Descriptor.GetDigest())
+		}
 		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 			w.add(digest, true, 0, repo) // even if it can't be read: then the check finds it missing
 			m, err := x.Content.ReadManifest(ctx, repo, digest)
 			return registry.Manifest(m), err
 		}
-		for _, root := range desired.Roots(rec) {
+		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
 			// If a manifest is missing, what lies under it is checked after the repair.
 			_ = x.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 				for _, b := range p.Blobs {
@@ -72,7 +74,9 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 	}
 	for rec := range snap.Records() {
 		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
-			walk(rec)
+			for _, t := range catalog.Content(rec) {
+				walk(rec, t)
+			}
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -83,7 +87,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
 	for _, h := range held {
-		walk(h.rec)
+		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()})
 	}
 	return w.first()
 }
@@ -110,8 +114,11 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 		var t *local.Fault
 		var err error
 		if item.manifest {
-			if t, err = c.checkManifest(ctx, digest); err == nil && t == nil && isHeldTarget(held, repo, digest) {
-				t, err = c.checkHoldTag(ctx, digest)
+			t, err = c.checkManifest(ctx, digest)
+			for _, h := range held {
+				if err == nil && t == nil && h.place == repo && h.rec.GetTarget().GetDigest() == digest {
+					t, err = c.checkHoldTag(ctx, h.rec.GetRepository(), digest)
+				}
 			}
 		} else if p := item.foreign[repo]; p != nil {
 			t, err = c.checkForeign(ctx, p, &catalogv1.Descriptor{Digest: digest, Size: item.size})
@@ -149,18 +156,11 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 func (w *Scrubbing) heldWith(ctx context.Context, item scrubItem) (out []heldContent, err error) {
 	all, err := w.A.listHeld(w.A.Desired.Catalog())
 	for _, h := range all {
-		if slices.Contains(item.repos, h.rec.GetRepository()) && w.A.Content.IsUnder(ctx, h.rec, digests.FromHex(item.Digest)) {
+		if slices.Contains(item.repos, h.place) && w.A.Content.IsUnder(ctx, h.rec, digests.FromHex(item.Digest)) {
 			out = append(out, h)
 		}
 	}
 	return out, err
-}
-
-// isHeldTarget reports whether a manifest is itself the target of held content.
-func isHeldTarget(list []heldContent, repo, digest string) bool {
-	return slices.ContainsFunc(list, func(h heldContent) bool {
-		return h.rec.GetRepository() == repo && h.rec.GetTarget().GetDigest() == digest
-	})
 }
 
 // repair delivers lost or damaged content again, and reports it in an event.
@@ -169,12 +169,15 @@ func (w *Scrubbing) repair(
 ) error {
 	var diffs []local.Defect
 	for _, h := range held {
-		if t := faults[h.rec.GetRepository()]; t != nil {
+		if t := faults[h.place]; t != nil {
 			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.manifest, digest, t, "; "+h.why))
 		}
 	}
 	for _, rec := range w.A.refsContaining(ctx, digest) {
 		t := faults[rec.GetRepository()]
+		if t == nil && len(rec.GetReleases()) > 0 {
+			t = faults[registry.HeldRepository]
+		}
 		if t == nil {
 			continue
 		}

@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -10,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
@@ -91,7 +93,9 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t c
 // checkTurnToHold is CheckTurn for content that is not in the shared storage yet. One member delivers it, and
 // the others find it there.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, rec *catalogv1.Record) error {
-	if dr.Config.Registry.Shared == "" || dr.Has(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()) {
+	digest := rec.GetTarget().GetDigest()
+	if dr.Config.Registry.Shared == "" || dr.Has(ctx, rec.GetRepository(), digest) ||
+		dr.Desired.MayHoldPrivately() && dr.Has(ctx, registry.HeldRepository, digest) {
 		return nil
 	}
 	return dr.CheckTurn(ctx, rec)
@@ -108,16 +112,41 @@ func (dr *Deliverer) HoldContent(ctx context.Context, rec *catalogv1.Record) err
 	return d.carryOut(ctx)
 }
 
+// choosePlace sets the repository into which the content goes, and the one from which it may be mounted. A registry
+// collects what no tag keeps, so what this site remembers of such content does not count.
+func (d *delivery) choosePlace(ctx context.Context) (err error) {
+	reg, repo, digest := d.site.Registry, d.ref.Repository, d.rec.GetTarget().GetDigest()
+	d.repo, d.other = repo, ""
+	if d.holdOnly {
+		if d.repo, err = reg.PlaceFor(ctx, repo, digest); err != nil {
+			return err
+		}
+	}
+	switch held := reg.PlaceOf(repo, digest); {
+	case d.repo != repo:
+		d.other = repo
+		if d.again, err = d.site.Store.MayHold(repo, digest); err != nil || held == d.repo {
+			return err
+		}
+		return errors.Join(reg.BeginHold(d.repo, repo, digest), d.forget(d.repo))
+	case held != repo:
+		if d.other, d.again = held, true; d.ours != digest {
+			return d.forget(repo)
+		}
+	}
+	return nil
+}
+
 // putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
 func (d *delivery) putHold(ctx context.Context) error {
 	repo, digest := d.ref.Repository, d.rec.GetTarget().GetDigest()
 	if d.recheckHold {
 		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
-		now, err := d.site.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: local.HoldTag(digest)})
-		if err != nil || now == digest {
+		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.repo, repo, digest))
+		if err != nil || now == digest && d.repo == repo {
 			return err
 		}
-	} else if held, err := d.site.Registry.HoldsAll(repo, digest); err != nil || held {
+	} else if held, err := d.site.Registry.HoldsAll(d.repo, repo, digest); err != nil || held {
 		return err
 	}
 	m, err := d.manifest(ctx, digest)
@@ -125,8 +154,8 @@ func (d *delivery) putHold(ctx context.Context) error {
 		return err
 	}
 	d.wrote.Store(true)
-	if err := d.site.Registry.PutHold(ctx, repo, digest, m); err != nil {
+	if err := d.site.Registry.TagHold(ctx, d.repo, repo, digest, m); err != nil {
 		return err
 	}
-	return d.site.Store.MarkManifests(repo, store.Held, digest)
+	return d.site.Store.MarkManifests(d.repo, store.Held, digest)
 }

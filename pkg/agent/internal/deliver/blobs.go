@@ -25,20 +25,20 @@ import (
 
 // findBlobs asks the registry for blobs of which the store knows nothing, so that no blob is fetched that is
 // there already.
-func (d *delivery) findBlobs(ctx context.Context) error {
+func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var mu sync.Mutex
 	found := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(work.ParallelSteps)
 	for digest := range d.blobSizes {
-		if has, err := d.site.Store.HasBlob(d.ref.Repository, digest); err != nil || has {
+		if has, err := d.hasBlob(digest, d.repo, repo); err != nil || has {
 			if err != nil {
 				return err
 			}
 			continue
 		}
 		g.Go(func() error {
-			size, err := d.site.Registry.StatBlob(gctx, d.ref.Repository, digest)
+			size, err := d.site.Registry.StatBlob(gctx, repo, digest)
 			switch {
 			case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
 				return nil // not there, or no permission to ask: then the upload shows it
@@ -54,7 +54,17 @@ func (d *delivery) findBlobs(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	return d.site.Store.AddSizedBlobs(d.ref.Repository, found)
+	return d.site.Store.AddSizedBlobs(repo, found)
+}
+
+// hasBlob reports whether one of some repositories is known to have a blob.
+func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
+	for _, repo := range repos {
+		if has, err := d.site.Store.HasBlob(repo, digest); has || err != nil {
+			return has, err
+		}
+	}
+	return false, nil
 }
 
 // pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
@@ -75,7 +85,7 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
 	}
 	if err == nil {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.ref.Repository, s.Digest, up, s.From...)
+		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, s.From...)
 	}
 	if large := new(source.TooLargeError); errors.As(err, &large) {
 		up.close(ctx, err)
@@ -85,12 +95,12 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	if err != nil {
 		return err
 	}
-	if mounted {
+	if mounted && !d.again {
 		d.site.Counts.Saved.WithLabelValues(metrics.SavedMounted).Add(float64(req.Size))
 		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
 	}
 	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
-	return d.site.Store.AddBlobs(d.ref.Repository, s.Digest)
+	return d.site.Store.AddBlobs(d.repo, s.Digest)
 }
 
 // upload is a blob for the registry. It is opened when the registry needs the first byte.

@@ -32,6 +32,9 @@ type delivery struct {
 	site        *Deliverer
 	ref         catalog.Ref
 	rec         *catalogv1.Record
+	repo        string // into which the content goes: that of the ref, or the place of the hold
+	other       string // the other one of these two, if it may have the content
+	again       bool   // the registry has the image already, so the delivery saves no transfer
 	ours        string // the digest that the tag showed before
 	holdOnly    bool   // put the target under a hold, and leave the tag as it is
 	recheckHold bool   // ask the registry whether the hold exists
@@ -61,7 +64,7 @@ type delivery struct {
 
 func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours string) *delivery {
 	return &delivery{
-		site: dr, ref: ref, rec: rec, ours: ours, present: -1,
+		site: dr, ref: ref, rec: rec, repo: ref.Repository, ours: ours, present: -1,
 		manifests: map[string]registry.Manifest{}, manifestSizes: map[string]int64{},
 		parsed: map[string]reconcile.Manifest{}, blobSizes: map[string]int64{}, rootOf: map[string]string{},
 		foreign: map[string]bool{}, wrongSize: map[string]bool{},
@@ -72,6 +75,9 @@ func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours str
 func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.site.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
+	if d.repo != d.ref.Repository && d.site.Registry.NoteRefusal(err) {
+		err = d.attempt(ctx) // in the repository of the ref
+	}
 	d.endTrace(ctx, span, err)
 	return err
 }
@@ -79,6 +85,9 @@ func (d *delivery) carryOut(ctx context.Context) error {
 func (d *delivery) attempt(ctx context.Context) (err error) {
 	d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), nil)
 	if err := d.gather(ctx); err != nil {
+		return err
+	}
+	if err := d.choosePlace(ctx); err != nil {
 		return err
 	}
 	defer d.site.Underway.add(d)()
@@ -110,8 +119,13 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	if err := d.site.Registry.EnsureRepository(ctx, d.ref.Repository); err != nil {
 		return err
 	}
-	if err := d.findBlobs(ctx); err != nil {
+	if err := d.findBlobs(ctx, d.repo); err != nil {
 		return err
+	}
+	if d.other != "" {
+		if err := d.findBlobs(ctx, d.other); err != nil {
+			return err
+		}
 	}
 	if err := d.findForeign(ctx); err != nil {
 		return err
@@ -151,7 +165,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 
 // plan lists what the repository still needs, from what this site remembers of it.
 func (d *delivery) plan() (reconcile.Plan, error) {
-	repo := d.ref.Repository
+	repo := d.repo
 	marked := func(mark store.Mark) func(string) bool {
 		return func(digest string) bool {
 			ok, err := d.site.Store.Marked(repo, mark, digest)
@@ -166,6 +180,9 @@ func (d *delivery) plan() (reconcile.Plan, error) {
 		},
 		BlobElsewhere: func(digest string) []string {
 			repos, _ := d.site.Store.BlobRepositories(digest)
+			if i := slices.Index(repos, d.site.Store.Name(d.other)); i > 0 {
+				repos[0], repos[i] = repos[i], repos[0] // only the first few are tried
+			}
 			return slices.DeleteFunc(repos, func(from string) bool { return from == d.site.Store.Name(repo) })
 		},
 	})
@@ -192,8 +209,8 @@ func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
 // The store remembers that it began: what later attempts find in the repository was fetched for this target,
 // so it is not counted.
 func (d *delivery) countPresent() error {
-	repo, digest := d.ref.Repository, d.rec.GetTarget().GetDigest()
-	if has, err := d.site.Store.MayHold(repo, digest); err != nil || has {
+	repo, digest := d.repo, d.rec.GetTarget().GetDigest()
+	if has, err := d.site.Store.MayHold(repo, digest); err != nil || has || d.again {
 		return err
 	}
 	if begun, err := d.site.Store.Marked(repo, store.Begun, digest); err != nil || begun {
@@ -212,7 +229,7 @@ func (d *delivery) setBytesLeft(n int64) {
 }
 
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
-	repo := d.ref.Repository
+	repo := d.repo
 	if s.Kind != reconcile.PutTag {
 		d.wrote.Store(true)
 	}
@@ -262,8 +279,12 @@ func (d *delivery) forgetMissing(err error) bool {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
 	}
-	parts := slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))
-	return d.site.Store.Forget(d.ref.Repository, parts...) == nil
+	return d.forget(d.repo) == nil
+}
+
+// forget forgets that any part of the image is in a repository.
+func (d *delivery) forget(repo string) error {
+	return d.site.Store.Forget(repo, slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))...)
 }
 
 // asSparseError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that

@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ func (d *delivery) addForeign(root string, m parsedManifest) (all []*catalogv1.D
 func (d *delivery) findForeign(ctx context.Context) error {
 	d.absentForeign, d.older = map[string]bool{}, nil
 	for digest := range d.foreign {
-		if has, err := d.site.Store.HasBlob(d.ref.Repository, digest); err != nil || has {
+		if has, err := d.hasBlob(digest, d.repo, cmp.Or(d.other, d.repo)); err != nil || has {
 			if err != nil {
 				return err
 			}

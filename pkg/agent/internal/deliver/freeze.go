@@ -83,7 +83,8 @@ func (dr *Deliverer) holdAhead(ctx context.Context, raw, rec *catalogv1.Record) 
 	if rec.GetDeleted() {
 		return nil
 	}
-	if held, err := dr.Registry.HoldsAll(rec.GetRepository(), rec.GetTarget().GetDigest()); held || err != nil {
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	if held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
 	return dr.fetchTarget(ctx, raw, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})

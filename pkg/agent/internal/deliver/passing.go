@@ -48,11 +48,11 @@ type passingSource struct {
 
 // passBlob puts a blob into the registry that does not fit into the spool.
 func (d *delivery) passBlob(ctx context.Context, up *upload, window source.Window) error {
-	p := &passingSource{upload: up, d: d, window: window, key: UploadKeys + up.req.Repository + "@" + up.req.Digest}
+	p := &passingSource{upload: up, d: d, window: window, key: UploadKeys + d.repo + "@" + up.req.Digest}
 	if err := p.recall(); err != nil {
 		return err
 	}
-	if _, err := d.site.Registry.PushBlob(ctx, up.req.Repository, up.req.Digest, p); err != nil {
+	if _, err := d.site.Registry.PushBlob(ctx, d.repo, up.req.Digest, p); err != nil {
 		p.failed(err)
 		return err
 	}

@@ -48,15 +48,15 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	if err != nil {
 		return err
 	}
-	listed, err := d.site.Registry.PutReferrer(ctx, d.ref.Repository, m)
+	listed, err := d.site.Registry.PutReferrer(ctx, d.repo, m)
 	if err != nil {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.ref.Repository, store.Held, digest); err != nil {
+	if err := d.site.Store.MarkManifests(d.repo, store.Held, digest); err != nil {
 		return err
 	}
 	if listed {
-		return d.site.Store.MarkManifests(d.ref.Repository, store.Listed, digest)
+		return d.site.Store.MarkManifests(d.repo, store.Listed, digest)
 	}
 	d.unlisted.add(d.parsed[digest].Subject, digest)
 	return nil
@@ -75,7 +75,7 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if err := d.site.Store.MarkManifests(d.ref.Repository, store.Listed, digests[:n]...); err != nil {
+			if err := d.site.Store.MarkManifests(d.repo, store.Listed, digests[:n]...); err != nil {
 				return err
 			}
 			digests = digests[n:]
@@ -98,7 +98,7 @@ func (d *delivery) listSome(ctx context.Context, subject string, digests []strin
 		ms = append(ms, m)
 		size += len(m.Content)
 	}
-	return n, d.site.Registry.EnterReferrers(ctx, d.ref.Repository, subject, ms...)
+	return n, d.site.Registry.EnterReferrers(ctx, d.repo, subject, ms...)
 }
 
 // leaveOutReferrer removes a referrer from the record that an earlier version published although it is

@@ -65,7 +65,7 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 func (dr *Deliverer) hadBefore(d *delivery) bool {
 	digest := d.rec.GetTarget().GetDigest()
 	if d.holdOnly {
-		held, err := dr.Registry.HasHold(d.ref.Repository, digest)
+		held, err := dr.Registry.HasHoldIn(dr.Registry.PlaceOf(d.ref.Repository, digest), d.ref.Repository, digest)
 		return err == nil && held
 	}
 	st, err := dr.Refs.Stored(d.ref)

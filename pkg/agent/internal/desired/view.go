@@ -90,6 +90,14 @@ func IsComplete(snap *catalog.Snapshot) bool {
 	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
 }
 
+// MayHoldPrivately reports whether this site may use registry.HeldRepository. Older members would not find content there.
+func (v *View) MayHoldPrivately() bool {
+	return v.Catalog().Level() >= catalog.LifecycleLevel && !v.Shadows(registry.HeldRepository)
+}
+
+// StagesPrivately reports whether content must stay out of its repository until a tag moves to it.
+func (v *View) StagesPrivately() bool { return v.config.Holds.Staged == "private" }
+
 // OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
 func OwnRepository(repo string) bool {
 	return repo == registry.MarkerRepository || repo == registry.ScratchRepository || repo == registry.HeldRepository

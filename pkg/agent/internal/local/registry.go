@@ -23,12 +23,16 @@ type Registry struct {
 	Stored func(catalog.Ref) (refs.Stored, error)
 	// Tenant returns the repository that has the name of the given one in the registry now.
 	Tenant func(repo string) string
-	Logger *slog.Logger
+	// WantsPrivate reports whether the hold of an image should be private, if the registry allows it; nil: never.
+	WantsPrivate func(repo, digest string) (bool, error)
+	Platforms    registry.PlatformSelector // those that this site subscribes to
+	Logger       *slog.Logger
 
 	// TagTime is how long the registry takes for one tag.
 	TagTime Average
 
 	subjects longSubjects
+	private  privateHolds
 }
 
 // Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.

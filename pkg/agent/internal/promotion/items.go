@@ -113,6 +113,9 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 			"%s is a witness without a registry, and can't check whether %s still exists; ask another agent of "+
 				"headquarters, or push it again", pl.Config.Site, digest)
 	}
+	if err := pl.Registry.Restore(ctx, ref.Repository, digest); err != nil {
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
+	}
 	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,

@@ -87,3 +87,13 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 	}
 	return Unwanted, nil
 }
+
+// HoldsPrivately reports whether the hold of an image belongs into fanout's own repository.
+func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
+	view := t.deps.Desired
+	if may := view.MayHoldPrivately(); !may || view.StagesPrivately() {
+		return may, nil
+	}
+	stage, err := t.Stage(view.Catalog(), repo, digest)
+	return stage != Staged, err
+}

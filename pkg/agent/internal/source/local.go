@@ -33,7 +33,8 @@ type Local struct {
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
-		if has, herr := l.Store.MayHold(req.Repository, req.Digest); herr == nil && has {
+		held := l.Registry.PlaceOf(req.Repository, req.Root) != req.Repository
+		if has, herr := l.Store.MayHold(req.Repository, req.Digest); herr == nil && has || held {
 			m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
 		}
 	}
@@ -60,6 +61,10 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 		return m, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
 	}
 	rm, err := l.Registry.Manifest(ctx, repo, digest)
+	if l.Registry.MayBeHeld(repo, err) {
+		repo = registry.HeldRepository
+		rm, err = l.Registry.Manifest(ctx, repo, digest)
+	}
 	if err != nil {
 		return m, fmt.Errorf("manifest %s: %w", digest, transferError(err))
 	}
@@ -90,7 +95,7 @@ func (l *Local) HasWhole(p *transferv1.Purpose) bool {
 		return false
 	}
 	held, err := l.Store.Marked(p.GetRepository(), store.Held, p.GetRoot())
-	return err == nil && held
+	return err == nil && held || l.Registry.PlaceOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
 }
 
 // IsIndexed reports whether this site knows that a repository of its registry has a manifest.

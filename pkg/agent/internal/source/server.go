@@ -38,6 +38,9 @@ func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, lengt
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
 	rc, err := srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
+	if srv.Local.Registry.MayBeHeld(repo, err) {
+		rc, err = srv.Local.Registry.OpenBlob(ctx, registry.HeldRepository, digest, off, length)
+	}
 	return rc, transferError(err)
 }
 
@@ -46,6 +49,9 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (int64, er
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
 	n, err := srv.Local.Registry.StatBlob(ctx, repo, digest)
+	if srv.Local.Registry.MayBeHeld(repo, err) {
+		n, err = srv.Local.Registry.StatBlob(ctx, registry.HeldRepository, digest)
+	}
 	return n, transferError(err)
 }
 

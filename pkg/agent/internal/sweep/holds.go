@@ -14,8 +14,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// ReleaseHolds removes the holds that are no longer needed, and puts those of lost conflicts that are
-// missing. What fails is tried again at the next sweep.
+// ReleaseHolds removes the holds that are no longer needed, moves those that should be private, and puts those that
+// are missing. What fails is tried again at the next sweep.
 func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 	held, err := s.Registry.Holds()
 	if err != nil {
@@ -65,7 +65,8 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("release a hold: %w", err))
 		}
 	}
-	return errors.Join(append(errs, s.reportImmutable(held, immutable))...)
+	unmoved, err := s.moveHolds(ctx)
+	return errors.Join(append(errs, err, s.reportImmutable(held, append(immutable, unmoved...)), s.checkPrivateHolds(ctx))...)
 }
 
 // sync waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog

@@ -260,7 +260,7 @@ func (s *Sweeper) forgetLostHolds(raw *catalogv1.Record, tags map[string]string)
 	}
 	for _, t := range catalog.Content(raw) {
 		digest := t.Descriptor.GetDigest()
-		held, err := s.Registry.HasHold(raw.GetRepository(), digest)
+		held, err := s.Registry.HasHoldIn(raw.GetRepository(), raw.GetRepository(), digest)
 		if err != nil {
 			return false, err
 		}

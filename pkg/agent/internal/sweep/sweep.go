@@ -168,6 +168,8 @@ type Sweeper struct {
 	skipped bool
 	// holds are those that this agent knows, by their names in the registry; nil: not read yet.
 	holds map[string]bool
+	// strangers are the tags of private holds that the last list had, and that this agent did not know.
+	strangers map[string]bool
 	// unavailable is the error of a registry that does not answer. It gets no more requests in this sweep.
 	unavailable error
 }

@@ -28,7 +28,7 @@ func (s *Sweeper) noteHold(ctx context.Context, ref catalog.Ref, shown string) e
 		return nil
 	}
 	if s.holds == nil {
-		own, err := s.Registry.Holds()
+		own, err := s.Registry.HoldsInRepositories()
 		if err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (s *Sweeper) releaseUnknownHolds(ctx context.Context) error {
 	if alone, err := s.aloneHere(ctx); !alone || err != nil {
 		return err
 	}
-	known, err := s.Registry.Holds()
+	known, err := s.Registry.HoldsInRepositories()
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,8 @@ func (s *Sweeper) releaseUnknownHolds(ctx context.Context) error {
 		}
 		if tag := local.HoldTag(digest); !own[s.Names.Rules.Name(repo)+":"+tag] { // else ReleaseHolds removes it
 			needed, err := s.needsHold(snap, repo, digest)
-			needed = needed || lostConflict(snap, repo, digest)
+			moved := s.Registry.PlaceOf(repo, digest) != repo
+			needed = !moved && (needed || lostConflict(snap, repo, digest))
 			if err == nil && !needed {
 				err = s.Registry.DeleteTag(ctx, s.Names.Tenant(repo), tag)
 			}

@@ -53,8 +53,12 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		}
 		return nil
 	}
-	for rec := range snap.Repository(repo) {
-		if catalog.Tombstone(rec) || catalog.Expired(rec) {
+	records, held := snap.Repository(repo), repo == registry.HeldRepository
+	if held {
+		records = snap.Records() // staged content has no tag there until all of it has arrived
+	}
+	for rec := range records {
+		if catalog.Tombstone(rec) || catalog.Expired(rec) || held && len(rec.GetReleases()) == 0 {
 			continue
 		}
 		for _, root := range desired.Roots(rec) {

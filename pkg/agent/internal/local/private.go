@@ -1,0 +1,218 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// privateMemory is how long it is remembered whether the registry allows private holds.
+const privateMemory = 10 * time.Minute
+
+// Reasons why holds are not private, besides the refusals of the registry.
+var (
+	ErrNoMount = errors.New("the registry does not mount blobs from other repositories")
+	ErrPublic  = errors.New("its project is public")
+)
+
+// privateHolds has what is known about registry.HeldRepository.
+type privateHolds struct {
+	tags wait.Lock // no tag is put there while manifests are deleted
+
+	mu      sync.Mutex
+	refusal error // why the registry does not allow them; nil: it does
+	at      time.Time
+}
+
+// PlaceFor returns the repository into which the hold of an image goes.
+func (r *Registry) PlaceFor(ctx context.Context, repo, digest string) (string, error) {
+	if r.WantsPrivate == nil {
+		return repo, nil
+	}
+	if wanted, err := r.WantsPrivate(repo, digest); !wanted || err != nil {
+		return repo, err
+	}
+	r.private.mu.Lock()
+	err, at := r.private.refusal, r.private.at
+	r.private.mu.Unlock()
+	if time.Since(at) >= privateMemory {
+		if err = r.TryPrivateHolds(ctx); isTemporary(err) {
+			return repo, err
+		}
+	}
+	if err != nil {
+		return repo, nil //nolint:nilerr // doctor reports it
+	}
+	return registry.HeldRepository, nil
+}
+
+// TryPrivateHolds returns an error unless the registry allows private holds now.
+func (r *Registry) TryPrivateHolds(ctx context.Context) error {
+	err := r.tryMount(ctx)
+	if !isTemporary(err) {
+		r.remember(err)
+	}
+	return err
+}
+
+func (r *Registry) tryMount(ctx context.Context) error {
+	if err := r.EnsureRepository(ctx, registry.HeldRepository); err != nil {
+		return err
+	}
+	project, err := r.ProjectSettings(ctx, registry.HeldRepository)
+	switch {
+	case err != nil && !errors.Is(err, registry.ErrUnsupported):
+		return err
+	case project.Metadata["public"] == "true":
+		return ErrPublic
+	}
+	if err := r.PutBlob(ctx, registry.MarkerRepository, EmptyLayer); err != nil {
+		return err
+	}
+	return r.mount(ctx, registry.MarkerRepository, registry.HeldRepository,
+		&registry.Descriptor{Digest: registry.DigestOf([]byte(EmptyLayer)), Size: int64(len(EmptyLayer))})
+}
+
+func (r *Registry) remember(refusal error) {
+	r.private.mu.Lock()
+	defer r.private.mu.Unlock()
+	if refusal != nil && r.private.refusal == nil {
+		r.Logger.Warn("holds are tags in the repositories of their images", "repository", registry.HeldRepository, "error", refusal)
+	}
+	r.private.refusal, r.private.at = refusal, time.Now()
+}
+
+// NoteRefusal reports whether an error means that the registry refuses private holds. Then it gets none for a while.
+func (r *Registry) NoteRefusal(err error) bool {
+	var e *registry.Error
+	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || isTemporary(e) ||
+		!errors.Is(e, registry.ErrDenied) && !errors.Is(e, registry.ErrUnauthorized) && !errors.Is(e, registry.ErrNoRepository) {
+		return false
+	}
+	r.remember(e)
+	return true
+}
+
+// isTemporary reports whether an error says nothing about what the registry allows.
+func isTemporary(err error) bool {
+	var e *registry.Error
+	return errors.Is(err, registry.ErrUnavailable) || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrReadOnly) ||
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &e) && !e.NextLogin.IsZero()
+}
+
+// holdPrivately puts the private hold of an image that its repository has, and returns what it consists of.
+func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
+	defer func() { r.NoteRefusal(err) }()
+	const place = registry.HeldRepository
+	if err := r.BeginHold(place, repo, digest); err != nil {
+		return parts, err
+	}
+	if parts, err = r.copyImage(ctx, repo, place, digest); err != nil {
+		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
+	}
+	m, err := r.reader(repo)(ctx, digest)
+	if err != nil {
+		return parts, err
+	}
+	return parts, r.TagHold(ctx, place, repo, digest, m)
+}
+
+// MoveHold replaces the hold in an image's repository by a private one, if it should be private. The old one goes only
+// after the registry has shown all of the new one.
+func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
+	place, err := r.PlaceFor(ctx, repo, digest)
+	if err != nil || place == repo {
+		return err
+	}
+	state, err := r.holdState(place, repo, digest)
+	if err != nil {
+		return err
+	}
+	if state != holdVerified {
+		parts, err := r.holdPrivately(ctx, repo, digest)
+		if err == nil {
+			err = r.verifyParts(ctx, place, parts)
+		}
+		if err == nil {
+			err = r.Store.PutValue(holdKey(place, repo, digest), []byte(holdVerified))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if now, err := r.Observe(ctx, HoldRef(place, repo, digest)); err != nil || now != digest {
+		return errors.Join(err, r.LosePrivateHold(repo, digest))
+	}
+	return r.releaseInRepository(ctx, repo, digest)
+}
+
+// LosePrivateHold stores that the registry has lost the tag of a private hold.
+func (r *Registry) LosePrivateHold(repo, digest string) error {
+	return r.Store.PutValue(holdKey(registry.HeldRepository, repo, digest), []byte(holdBegun))
+}
+
+// Restore puts a privately held image back into its repository, without a tag.
+func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
+	place := r.PlaceOf(repo, digest)
+	if place == repo {
+		return nil
+	}
+	_, err := r.copyImage(ctx, place, repo, digest)
+	if errors.Is(err, ErrNoMount) {
+		return nil // the hold has lost a part, which the repository may still have
+	}
+	return unlessMissing(err)
+}
+
+// HasPrivateHolds reports whether content of a repository may be in registry.HeldRepository.
+func (r *Registry) HasPrivateHolds(repo string) bool {
+	holds, _ := r.Store.Values(privateKeys + repo + "@")
+	return len(holds) > 0
+}
+
+// MayBeHeld reports whether an error means that a repository lacks content that a private hold may have.
+func (r *Registry) MayBeHeld(repo string, err error) bool {
+	return (errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)) && r.HasPrivateHolds(repo)
+}
+
+// PrivateTags returns the tags of registry.HeldRepository.
+func (r *Registry) PrivateTags(ctx context.Context) (map[string]bool, error) {
+	tags := map[string]bool{}
+	for tag, err := range r.Tags(ctx, registry.HeldRepository) {
+		if err != nil {
+			return tags, unlessMissing(err)
+		}
+		tags[tag] = true
+	}
+	return tags, nil
+}
+
+// ReleasePrivateHold removes a private hold, also one that the store does not know. No retention rule cleans up in its
+// repository, so it deletes the manifests that no other hold needs.
+func (r *Registry) ReleasePrivateHold(ctx context.Context, repo, digest string) error {
+	if err := r.private.tags.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.private.tags.Unlock()
+	hold := HoldRef(registry.HeldRepository, repo, digest)
+	tags, err := r.PrivateTags(ctx)
+	if err != nil {
+		return err
+	}
+	if tags[hold.Tag] {
+		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
+			return err
+		}
+		delete(tags, hold.Tag)
+	}
+	// Without the right to delete them, they are left to the garbage collection.
+	if err := r.deleteUnheld(ctx, digest, tags); isTemporary(err) {
+		return err
+	}
+	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
+}
