@@ -31,7 +31,8 @@ test-race: ## run the tests of agents in memory under the race detector
 	GOGC=400 $(GO) test -race -short -vet=off -timeout 15m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
 
 # The tests that -short leaves out or shortens, and their packages. internal/archtest compares this with the tests.
-LONG_TESTS = TestSoak TestLinear TestUpgrade TestLargeLayerThroughThreeTiers TestWebPage TestPackages TestGoInstall \
+LONG_TESTS = TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
+	TestLargeLayerThroughThreeTiers TestWebPage TestPackages TestGoInstall \
 	TestPages TestPage_Readers TestAudit \
 	TestTwoMastersAnyOneDown TestLaterPushWins TestPushesAtOnce TestNoPushIsLostBetweenTwoMasters TestPublishDuringADelivery \
 	TestResolvedConflictStaysResolved TestLostLoserOfAConflict TestKillsDuringCascade TestDemoKeepsItsState TestInstall_ReadmeOnHosts \

@@ -76,7 +76,7 @@ func TestUnpublishAndUndo(t *testing.T) {
 		if err := gone(t, s, "app/web:1"); err != nil { // the command has waited for the deletion
 			t.Error(err)
 		}
-		if got := holds(t, s, "app/web"); len(got) != 1 || !strings.HasSuffix(got[0], digest[len("sha256:"):][:12]) {
+		if got := holds(t, s, "app/web"); len(got) != 1 || !strings.Contains(got[0], digest[len("sha256:"):][:12]) {
 			t.Errorf("%s holds %v", s.name, got)
 		}
 		shows(t, s, "app/web:2", other)

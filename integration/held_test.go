@@ -3,10 +3,7 @@ package integration
 import (
 	"fmt"
 	"os"
-	"strings"
 	"testing"
-
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
 // TestHeldContentThatIsLost: a registry loses unpublished content that could still be restored by undoing the
@@ -33,7 +30,18 @@ func TestHeldContentThatIsLost(t *testing.T) {
 		eventually(t, "the deletion arrives at "+s.name, func() error { return gone(t, s, "app/web:1") })
 	}
 	gd.finds("gd-a", []string{"--deep"})
-	hold := "fanout-hold." + strings.TrimPrefix(digest, "sha256:")[:12]
+	loseHold := func(s *site) {
+		t.Helper()
+		if err := os.RemoveAll(holds(t, s, "app/web")[0]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	held := func(s *site) error {
+		if got := holds(t, s, "app/web"); len(got) != 1 {
+			return fmt.Errorf("%s holds %v", s.name, got)
+		}
+		return nil
+	}
 
 	// This province does not scrub now: verify finds the damage, and fixes it with --repair.
 	gd.lose(layer)
@@ -44,15 +52,13 @@ func TestHeldContentThatIsLost(t *testing.T) {
 	if err := gd.intact(layer); err != nil {
 		t.Error(err)
 	}
-	if err := remote.Delete(reference(t, gd, "app/web:"+hold)); err != nil {
-		t.Fatal(err)
-	}
+	loseHold(gd)
 	gd.lose(digest)
 	gd.finds("gd-a", nil, "app/web:1 missing-manifest "+digest, "app/web:1 missing-tag "+digest)
 	if v, code := gd.verify("gd-a", "gd-a", "--repair"); code != 0 || v.Repaired != 1 {
 		t.Errorf("repairing: exit %d, %+v", code, v)
 	}
-	if err := head(t, gd, "app/web:"+hold, digest); err != nil {
+	if err := held(gd); err != nil {
 		t.Error(err)
 	}
 
@@ -61,10 +67,8 @@ func TestHeldContentThatIsLost(t *testing.T) {
 		gz.lose(what)
 		eventually(t, "the scrub repairs "+what, func() error { return gz.intact(what) })
 	}
-	if err := remote.Delete(reference(t, gz, "app/web:"+hold)); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the scrub puts the hold again", func() error { return head(t, gz, "app/web:"+hold, digest) })
+	loseHold(gz)
+	eventually(t, "the scrub puts the hold again", func() error { return held(gz) })
 	eventually(t, "it reports that", func() error {
 		out, _ := gz.ask(nil, "events")
 		return says(string(out), "Scrubbed", "missing-blob of "+layer, "so that its deletion can be undone")

@@ -36,7 +36,8 @@ var storageFormats = []struct {
 	{3, "31b10281e7bdca892748d6c96d2ed02ad6cbb559", true},
 	{4, "15fc5afddf4cc01e6ececebe4d56bf5fb78efdb9", true},
 	{4, "c4a26b8c244463027a4af138e163b1541c9fdd2a", true},
-	{5, "9fe4409e591bf84bf0306eb6096f807f497991ec", false},
+	{5, "9fe4409e591bf84bf0306eb6096f807f497991ec", true},
+	{6, "020d7aa742f7081a7505636c11f61a09106f61bc", false},
 }
 
 // Files that users of the first release have written.

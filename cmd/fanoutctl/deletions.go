@@ -41,7 +41,7 @@ it or restores the tags. The default limit is ten tags, or 5 % of all tags if th
 		Example: "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
 	})
 	cmd.AddCommand(a.decideDeletionsCommand("allow", "Delete the tags at every site",
-		`Delete the tags at every site, as with "fanoutctl unpublish". Within seven days, "fanoutctl undo"
+		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
 restores a tag.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
 			r, err := client.Call(ctx, c.AllowDeletions, &adminv1.AllowDeletionsRequest{Refs: refs, All: all})

@@ -63,7 +63,7 @@ While a rollout is being rolled back, this only ends the wait: all groups still 
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
 answer returns when it can, and no other group waits for it. The content is still there, so nothing
 is transferred. Tags that the rollout created are deleted.
-You can roll back the last three releases of a tag, newest first. That is possible for seven days after
+You can roll back the last three releases of a tag, newest first. That is possible for holds.duration after
 a rollout has ended, unless somebody pushed to the tag or a hundred newer rollouts have ended.
 
 A frozen group keeps its tags. With --frozen, its tags that show images of this rollout return to the

@@ -20,7 +20,7 @@ func (a *app) unpublishCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "unpublish REF",
 		Short: "Delete a tag at every site",
-		Long: `Delete the tag REF at every site. The content is kept for seven days; until then "fanoutctl undo
+		Long: `Delete the tag REF at every site. The content is kept for holds.duration; until then "fanoutctl undo
 REF" restores the tag without transferring content. The command returns when the deletion is
 recorded, or, with --wait, when every site that subscribes to the repository has deleted the tag.
 Deleting a tag again is harmless; the command reports that it is already deleted.
@@ -75,7 +75,7 @@ func (a *app) undoCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "undo REF",
 		Short: "Restore a tag that was deleted with unpublish",
-		Long: `Publish the image again that REF had before it was deleted. Within seven days of the deletion, the
+		Long: `Publish the image again that REF had before it was deleted. Within holds.duration of the deletion, the
 sites still have the content and nothing is transferred. If a policy stages the repository, only
 headquarters shows the tag again, and the command says which sites need a promotion.`,
 		Example: `  fanoutctl undo team/app:1.4

@@ -111,7 +111,7 @@ func (x rivals) listed(at *site, loser *image) {
 		losers, err := x.losers(x.tag)
 		held := false
 		for ref, digest := range at.registry.Tags() {
-			held = held || digest == loser.top.Digest && strings.Contains(ref, ":fanout-hold.")
+			held = held || digest == loser.top.Digest && strings.HasPrefix(ref, "fanout/held:")
 		}
 		return errors.Join(err, unless(held, "it is not held"),
 			unless(slices.Equal(losers, []string{loser.top.Digest}), "%v are listed", losers))

@@ -13,6 +13,7 @@ func TestHoldsKeptByRule(t *testing.T) { inWorld(t, testHoldsKeptByRule) }
 
 func testHoldsKeptByRule(t *testing.T) {
 	h := newHarborTree(t)
+	h.harbor.Turn(func(k *harbortest.Knobs) { k.NoMounts = true }) // so the hold is beside the image
 	digest := h.hq.push("team/app:1")
 	h.gd.shows("team/app:1", digest)
 	h.gd.state("team/app:1", "")

@@ -48,6 +48,7 @@ func (a *Agent) build() error {
 		return err
 	}
 	a.explainer = &causes.Explainer{Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address}
+	a.explainer.HeldBytes = func(project string) int64 { return a.registry.HeldBytes(a.Node.Catalog(), project) }
 	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
 		a.explainer.ConfigFile = file.String()
 	}

@@ -36,6 +36,8 @@ type Explainer struct {
 	Config  *config.Config
 	Names   *naming.Names
 	Missing *Missing
+	// HeldBytes returns how much of a project is held content; nil: none.
+	HeldBytes func(project string) int64
 
 	Address    string // of the registry; empty at a witness
 	ConfigFile string // the agent's configuration; empty: it is not known
@@ -212,6 +214,12 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 	}
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
 		values["{figures}"] = fmt.Sprintf(" (%s of %s, and %s more are needed)", q.Used, q.Limit, q.Adding)
+		if x.HeldBytes != nil {
+			if n := x.HeldBytes(q.Project); n > 0 {
+				values["{figures}"] = fmt.Sprintf(" (%s of %s, of which %s are held content, and %s more are needed)",
+					q.Used, q.Limit, words.Bytes(n), q.Adding)
+			}
+		}
 	}
 	if errors.As(err, &size) {
 		values["{figures}"] = " (" + size.What() + ")"

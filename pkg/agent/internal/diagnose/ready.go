@@ -105,7 +105,7 @@ func (d *Doctor) quotas(ctx context.Context, needs []*adminv1.Need) []Check {
 	want, in := map[string]int64{}, map[string]string{}
 	for _, n := range needs {
 		project := d.Explainer.ProjectHere(n.GetRepository())
-		want[project] += max(n.GetCounted(), n.GetBytes())
+		want[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
 		in[project] = n.GetRepository()
 	}
 	projects := slices.Sorted(maps.Keys(want))

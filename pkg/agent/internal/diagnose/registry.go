@@ -37,7 +37,7 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 	}
 	if d.Desired.Shadows(registry.ScratchRepository) {
 		return []Check{ok("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
-			"which changes nothing")}
+			"which changes nothing"), d.checkHolds(ctx)}
 	}
 	return append([]Check{ok("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
 }
@@ -80,7 +80,7 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 			}
 		}
 	}
-	return append(out, d.listRepositories(ctx), d.deleteTag(ctx, p.tag, grant))
+	return append(out, d.listRepositories(ctx), d.deleteTag(ctx, p.tag, grant), d.checkHolds(ctx))
 }
 
 // probe is the image that the check of rights pushes into the repository for checks, and reads back.

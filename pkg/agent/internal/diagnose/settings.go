@@ -29,6 +29,9 @@ func (d *Doctor) Settings() map[string]string {
 func leaderSettings(c *config.Config) map[string][]string {
 	out := map[string][]string{"oidc": {c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim},
 		"trust.records": {c.Trust.Records}}
+	if c.Registry.Shared != "" {
+		out["holds.staged"] = []string{c.Holds.Staged}
+	}
 	if !c.Headquarters() {
 		return out
 	}

@@ -84,7 +84,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 				continue // nothing is delivered there
 			}
 			n := &adminv1.Need{Repository: it.GetRepository(), Bytes: pl.missingBytes(snap, view, h, it,
-				contents[i]), Largest: contents[i].largest}
+				contents[i]), Largest: contents[i].largest, Digest: it.GetTarget().GetDigest()}
 			if it.GetRepository() != it.GetSourceRepository() && site.Shows[i] != it.GetTarget().GetDigest() &&
 				pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
 				n.Counted = contents[i].bytes // mounted from the other repository, which a quota counts

@@ -84,8 +84,9 @@ func TestManifestOr(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			st := parttest.New(t, cfg).Store
 			srv := &Server{Sites: &Sites{Neighbors: &Neighbors{Config: cfg},
-				Local: &Local{Registry: &local.Registry{Client: client}, Checks: checks, Store: parttest.New(t, cfg).Store}}}
+				Local: &Local{Registry: &local.Registry{Client: client, Store: st}, Checks: checks, Store: st}}}
 			// The other site does not wait as long as a request to this registry may take.
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()

@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// strangersEvery is after how many sweeps an agent without private holds looks for those of others.
+// strangersEvery is after how many sweeps an agent without private holds looks for those that Harbor has copied.
 const strangersEvery = 12
 
 // moveHolds moves the holds that should be private and are not. It returns those whose old tag is immutable.
@@ -53,7 +53,8 @@ func (s *Sweeper) checkPrivateHolds(ctx context.Context) error {
 			put[local.HoldRef(registry.HeldRepository, repo, digest).Tag] = key
 		}
 	}
-	if len(put) == 0 && len(s.strangers) == 0 && !s.first && s.number%strangersEvery != 0 {
+	copied := s.Config.Registry.Type == registry.TypeHarbor && s.number%strangersEvery == 0
+	if len(put) == 0 && len(s.strangers) == 0 && !s.urgent && !copied {
 		return nil
 	}
 	tags, err := s.Registry.PrivateTags(ctx)

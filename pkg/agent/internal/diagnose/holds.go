@@ -1,0 +1,39 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// checkHolds checks where this site keeps held content.
+func (d *Doctor) checkHolds(ctx context.Context) Check {
+	const name = "holds"
+	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
+	const meaning = ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
+	repo := d.Registry.Store.Name(registry.HeldRepository)
+	switch {
+	case d.Desired.Shadows(registry.HeldRepository):
+		return ok(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
+	case !d.Desired.MayHoldPrivately():
+		return ok(name, "until all members of the group are upgraded, "+tags)
+	}
+	err := d.Registry.TryPrivateHolds(ctx)
+	switch {
+	case errors.Is(err, local.ErrPublic):
+		return Warn(name, "the project of "+repo+" is public"+meaning, "make the project "+
+			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
+	case errors.Is(err, local.ErrNoMount):
+		return Warn(name, err.Error()+meaning, "enable cross-repository mounts, if the registry has them; "+
+			"else let retention rules keep these tags without counting them")
+	case err != nil:
+		return Warn(name, d.Explainer.Summarize(err)+meaning,
+			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").with(err)
+	case !d.Desired.StagesPrivately():
+		return ok(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
+			"* in its own repository and can be pulled, since holds.staged is not private")
+	}
+	return ok(name, "held and staged content is in "+repo)
+}

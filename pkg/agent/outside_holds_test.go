@@ -1,0 +1,185 @@
+package agent_test
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const heldRef, heldRepo = "prod/web:stable", "prod/web"
+
+// withHarborBelow starts headquarters and a province with a Harbor, and more sites.
+func withHarborBelow(t *testing.T, holds string, more ...spec) (hq, gd *site, all map[string]*site) {
+	const often = "sweep: {interval: 20s}\n"
+	all = start(t, append(more, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true, extra: often + holds})...)
+	gd = all["gd-a"]
+	gd.kill()
+	gd.faulty.RemoveRepositories()
+	gd.faulty.Turn(func(k *harbortest.Knobs) { k.Plain, k.DeleteRight = false, true })
+	gd.settings = strings.Replace(gd.settings, "type: oci", "type: harbor", 1)
+	gd.start()
+	return all["hq-a"], gd, all
+}
+
+// holdsAre waits until the holds of heldRepo in a site's Harbor are those of some digests, all in one place.
+func (s *site) holdsAre(place string, digests ...string) {
+	s.t.Helper()
+	want := map[string]string{}
+	for _, d := range digests {
+		want[local.HoldRef(place, heldRepo, d).String()] = d
+	}
+	eventually(s.t, "the holds of "+s.name, func() error {
+		got := s.faulty.Tags()
+		maps.DeleteFunc(got, func(ref, _ string) bool {
+			return !strings.HasPrefix(ref, registry.HeldRepository+":") && !strings.Contains(ref, registry.HoldPrefix)
+		})
+		if !maps.Equal(got, want) {
+			return fmt.Errorf("they are %v, want %v", got, want)
+		}
+		return nil
+	})
+}
+
+// collect removes an image from heldRepo, as the garbage collection does with one that has no tag.
+func (s *site) collect(img registrytest.Image) {
+	s.faulty.RemoveManifest(heldRepo, img.Manifest.Digest)
+	for _, b := range img.Blobs {
+		s.faulty.RemoveBlob(heldRepo, registry.DigestOf(b))
+	}
+}
+
+func (s *site) unpublish(ref string) {
+	s.t.Helper()
+	_, err := s.admin.Unpublish(s.t.Context(), &adminv1.UnpublishRequest{Ref: ref})
+	must(s.t, err)
+}
+
+// saysOfHolds checks the state and the words of doctor's check of holds.
+func (s *site) saysOfHolds(words ...string) {
+	s.t.Helper()
+	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
+	must(s.t, err)
+	r, err := answers.Recv()
+	must(s.t, err)
+	i := slices.IndexFunc(r.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == "holds" })
+	if i < 0 {
+		s.t.Fatalf("holds are not checked: %v", r)
+	}
+	must(s.t, says(r.GetChecks()[i].String(), words...))
+}
+
+// TestHolds_Staged: private staged content can't be pulled, reaches a city, and counts against the team's quota only when
+// its tag is about to move. A rollback needs no transfer after a garbage collection.
+func TestHolds_Staged(t *testing.T) { outside(t, testHoldsStaged) }
+
+func testHoldsStaged(t *testing.T) {
+	hq, gd, all := withHarborBelow(t, "holds: {staged: private}\n", spec{name: "sz-a", group: "hq/gd/sz"})
+	sz, old := all["sz-a"], image(64<<10, 1)
+	was := hq.push(heldRef, old)
+	hq.quiet(heldRef, was)
+	hq.stage()
+	sz.kill()
+	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
+	is := hq.push(heldRef, image(64<<10, 2))
+	gd.holdsAre(registry.HeldRepository, was, is)
+	if _, err := gd.registry.Resolve(t.Context(), heldRepo, is); !errors.Is(err, registry.ErrNotFound) {
+		t.Errorf("staged content can be pulled: %v", err)
+	}
+	gd.faulty.SetTag(registry.HeldRepository, local.HoldRef(registry.HeldRepository, heldRepo, is).Tag, "")
+	gd.holdsAre(registry.HeldRepository, was, is)
+	ready, err := gd.admin.Ready(t.Context(), &adminv1.ReadyRequest{Needs: []*adminv1.Need{{Repository: heldRepo, Digest: is}}})
+	must(t, errors.Join(err, says(ready.String(), "raise the quota")))
+	gd.faulty.SetProject("prod", harbortest.Project{})
+
+	gd.kill() // the city gets it from the registry, and not from a spool
+	gd.settings += "limits: {spool: 32KiB}\n"
+	gd.start()
+	sz.start()
+	p := hq.promote(heldRef+"@"+is, "", `{name: all, groups: ["**"]}`)
+	p.in("succeeded", 1)
+	gd.shows(heldRef, is)
+	sz.shows(heldRef, is)
+	gd.collect(old)
+	p.steer("rollback")
+	p.in("rolled-back", 1)
+	gd.shows(heldRef, was)
+	if got := received(gd); got > 0 {
+		t.Errorf("%v bytes of blobs were taken to move tags", got)
+	}
+}
+
+// TestHolds_Move: holds stay in the team's repository while they can't be private, and doctor and why say so. Then they move
+// with their referrers, serve an undo, and go with their manifests at the end of their time.
+func TestHolds_Move(t *testing.T) { outside(t, testHoldsMove) }
+
+func testHoldsMove(t *testing.T) {
+	hq, gd, _ := withHarborBelow(t, "holds: {duration: 10m}\n")
+	img := image(64<<10, 1)
+	digest := hq.push(heldRef, img)
+	signature := registrytest.NewArtifact("application/vnd.example.signature", "signed", &img.Manifest)
+	registrytest.Push(t, hq.registry, heldRepo, signature.Manifest.Digest, signature)
+	eventually(t, "the signature arrives", func() error {
+		_, err := gd.registry.Resolve(t.Context(), heldRepo, signature.Manifest.Digest)
+		return err
+	})
+	hq.quiet(heldRef, digest)
+	gd.faulty.SetProject("fanout", harbortest.Project{Metadata: map[string]string{"public": "true"}})
+	hq.unpublish(heldRef)
+	gd.holdsAre(heldRepo, digest)
+	gd.saysOfHolds("warn", "is public")
+
+	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
+	hq.push("prod/api:1", image(64<<10, 1))
+	hq.where("prod/api:1", "gd-a", func(w view.Site) error {
+		text, err := json.Marshal(w)
+		return errors.Join(err, says(string(text), "quota", "of which 64 KiB are held content"))
+	})
+	gd.faulty.SetProject("prod", harbortest.Project{})
+
+	gd.faulty.SetProject("fanout", harbortest.Project{})
+	gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = true })
+	gd.saysOfHolds("warn", "does not mount")
+	time.Sleep(30 * time.Second)
+	gd.holdsAre(heldRepo, digest)
+	gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = false })
+	gd.saysOfHolds("held content is in fanout/held")
+	gd.holdsAre(registry.HeldRepository, digest)
+
+	gd.collect(signature)
+	gd.collect(img)
+	taken := received(gd)
+	_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: heldRef})
+	must(t, err)
+	gd.shows(heldRef, digest)
+	gd.intact(heldRepo, signature.Manifest.Digest)
+	if got := received(gd) - taken; got > 0 {
+		t.Errorf("%v bytes of blobs were taken for an undo", got)
+	}
+	gd.holdsAre(registry.HeldRepository)
+
+	// A copy that Harbor's replication brought goes, too.
+	m := img.Manifest
+	gd.faulty.PutManifest(registry.HeldRepository, local.HoldRef(registry.HeldRepository, "prod/api", digest).Tag, m.MediaType, m.Content)
+	hq.unpublish(heldRef)
+	eventually(t, "it is deleted", func() error { return gd.gone(heldRef) })
+	gd.holdsAre(registry.HeldRepository, digest)
+	gd.intact(registry.HeldRepository, digest)
+	time.Sleep(9 * time.Minute)
+	gd.holdsAre(registry.HeldRepository)
+	for _, d := range []string{digest, signature.Manifest.Digest} {
+		eventually(t, "its manifests go", func() error { return gd.gone(registry.HeldRepository + ":" + d) })
+	}
+}
