@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -29,6 +30,7 @@ const (
 func (a *app) publishCommand() *cobra.Command {
 	var wait bool
 	var old existingFlags
+	var pins pinFlags
 	cmd := &cobra.Command{
 		Use:   "publish REF… | --existing [PATTERN…]",
 		Short: "Publish images to all sites",
@@ -44,6 +46,11 @@ With --existing, publish images that were in headquarters' registries before fan
 all of them, or those in repositories that match a PATTERN (see publish.repositories). If the
 command is interrupted, run it again to continue.
 
+A REF of the form REPOSITORY@DIGEST pins that image: every site keeps it, whatever happens to its
+tags, until you unpublish it or the time of --for has passed. With --file, pin the image IDs that
+kubectl prints. Foreign images are reported and skipped. If an image fails, the others are still
+pinned, and the exit code is 1.
+
 If TRACEPARENT is set, for example by a CI pipeline, the publish is recorded as part of that
 trace.
 
@@ -53,13 +60,17 @@ both cases.`,
 		Example: `  fanoutctl publish team/app:1.4
   fanoutctl publish team/app:1.4 team/web:2.0 --wait --timeout 30m
   fanoutctl publish team/app:1.4 -o json | jq -r .digest
+  kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
   fanoutctl publish --existing --dry-run
   fanoutctl publish --existing 'team/**' --wait`,
-		Args:              old.args(args(1, most, "at least one REF, or --existing")),
+		Args:              pins.args(old.args(args(1, most, "at least one REF, or --existing"))),
 		ValidArgsFunction: a.completeRefs(most),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if old.existing {
 				return a.publishExisting(cmd.Context(), args, old.dryRun, wait)
+			}
+			if pins.file != "" {
+				return a.pinFile(cmd.Context(), &pins)
 			}
 			var refs []string
 			for _, arg := range args {
@@ -71,11 +82,12 @@ both cases.`,
 					refs = append(refs, ref)
 				}
 			}
-			return a.publish(cmd.Context(), refs, wait)
+			return a.publish(cmd.Context(), refs, wait, pins.duration())
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
 	old.add(cmd)
+	pins.add(cmd)
 	return cmd
 }
 
@@ -87,7 +99,7 @@ type published struct {
 	err   error
 }
 
-func (a *app) publish(ctx context.Context, refs []string, wait bool) error {
+func (a *app) publish(ctx context.Context, refs []string, wait bool, pinFor *durationpb.Duration) error {
 	results := make([]published, len(refs))
 	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		progress := a.newProgress(refs, wait)
@@ -101,7 +113,7 @@ func (a *app) publish(ctx context.Context, refs []string, wait bool) error {
 			}
 			g.Go(func() error {
 				defer published()
-				results[i] = a.publishOne(ctx, c, ref, wait, published, following,
+				results[i] = a.publishOne(ctx, c, &adminv1.PublishRequest{Ref: ref, Wait: wait, PinFor: pinFor}, published, following,
 					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
 				if progress.board != nil {
 					return nil // the progress bars use the terminal until all refs are done
@@ -158,10 +170,10 @@ var errNoSlot = errors.New("too many refs are followed")
 
 // publishOne publishes a ref, calls done, and watches the delivery in one of the slots. If the connection is
 // lost after the ref was published, it reconnects and continues: publishing the same ref again is harmless.
-func (a *app) publishOne(ctx context.Context, c *client.Client, ref string, wait bool, done func(), slots slots,
+func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, done func(), slots slots,
 	update func(*adminv1.PublishResponse), note func(string),
 ) (p published) {
-	whole := ctx
+	whole, ref, wait := ctx, req.GetRef(), req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
 		// Some time is reserved to ask which sites are missing.
 		left := time.Until(deadline)
@@ -176,7 +188,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, ref string, wait
 		}
 	}()
 	once := func(ctx context.Context) error {
-		return client.Each(a.traced(ctx), 0, c.Publish, &adminv1.PublishRequest{Ref: ref, Wait: wait}, func(r *adminv1.PublishResponse) error {
+		return client.Each(a.traced(ctx), 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			came = wait && r.GetRevision() > 0
 			p.last = r
 			update(r)

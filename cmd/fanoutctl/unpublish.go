@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -115,7 +116,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			return a.print(doc)
 		}
 		p := a.newProgress([]string{ref}, true)
-		last, err := a.awaitGone(ctx, c, ref, r.GetRevision(), func(t tally) {
+		last, err := a.awaitGone(ctx, c, cmp.Or(r.GetRef(), ref), r.GetRevision(), func(t tally) {
 			text := fmt.Sprintf("revision %d, deleted at %d of %s", r.GetRevision(), t.delivered, view.Plural(t.total, "site"))
 			if t.failed > 0 {
 				text += fmt.Sprintf(", %d failed", t.failed)

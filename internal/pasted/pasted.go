@@ -127,6 +127,17 @@ func Join(repository, tag, digest string) string {
 	return text
 }
 
+// pin matches the tag of a pin in a ref, also with its digest after it.
+var pin = regexp.MustCompile(`:fanout-pin\.([0-9a-f]{64})(?:@sha256:[0-9a-f]{64})?`)
+
+// Pins returns a text in which the refs of pins are written as people know them: REPOSITORY@DIGEST.
+func Pins(text string) string {
+	if !strings.Contains(text, ":fanout-pin.") {
+		return text
+	}
+	return pin.ReplaceAllString(text, "@sha256:$1")
+}
+
 // WithoutPull returns the arguments of a command without the words of a docker command before a reference.
 func WithoutPull(args []string) []string {
 	for i := 0; i+2 < len(args); i++ {

@@ -60,6 +60,8 @@ type Action struct {
 	Group string
 	// Repositories are concerned; none: all of them, or the action is not about repositories.
 	Repositories []string
+	// AnyRepository means that a role for any repository is enough, since each one is checked later.
+	AnyRepository bool
 }
 
 // Denied means that a person lacks a role.
@@ -126,7 +128,7 @@ func Check(t *catalogv1.Access, p Person, a Action) error {
 		}
 		return denied
 	}
-	if a.Verb != Publish && a.Verb != Approve { // other actions are not about repositories
+	if a.AnyRepository || a.Verb != Publish && a.Verb != Approve { // other actions are not about repositories
 		return nil
 	}
 	if len(a.Repositories) == 0 {

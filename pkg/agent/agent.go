@@ -42,6 +42,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
@@ -139,6 +140,7 @@ type Agent struct {
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher
 	purger           *purge.Purger
+	pins             *pins.Pinner
 	auditor          *audit.Auditor
 	keeper           *keeper.Keeper
 	follower         *keeper.Follower
@@ -309,6 +311,9 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	parts.Go(func() { a.follower.FollowCatalog(ctx) })
 	parts.Go(func() { a.expiry.Run(ctx) })
 	parts.Go(func() { a.purger.Run(ctx) })
+	if a.Config.Headquarters() {
+		parts.Go(func() { a.pins.EndPins(ctx) })
+	}
 	if a.Registry == nil {
 		return
 	}
@@ -316,4 +321,5 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	parts.Go(func() { a.history.CountExisting(ctx) })
 	parts.Go(func() { a.keeper.Work(ctx) })
 	parts.Go(func() { a.publisher.CheckAnnounced(ctx) })
+	parts.Go(func() { a.pins.PinPushes(ctx) })
 }

@@ -84,6 +84,7 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 		a.Registry.InProxyCache(ev.Repository) {
 		return
 	}
+	a.pins.Notice(ev)
 	at := ev.Time
 	if at.IsZero() || at.After(time.Now()) {
 		at = time.Now()

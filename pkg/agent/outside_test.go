@@ -62,6 +62,7 @@ type spec struct {
 	keys        string // more keys of the embedded registry, each after a comma
 	own         bool   // its registry runs beside the agent, and sends notifications
 	fake        bool   // its registry takes faults, has a login, and sends no notifications
+	harbor      bool   // with fake: the registry is a Harbor
 }
 
 type site struct {
@@ -149,13 +150,17 @@ func (s *site) configure(members, parents []*site) {
 	client := registry.Config{URL: "http://" + s.host.Addr(5000), Transport: once}
 	switch {
 	case s.fake:
-		s.faulty = s.host.Registry(harbortest.Config{Knobs: harbortest.Knobs{Plain: true}})
+		kind, knobs := "oci", harbortest.Knobs{Plain: true}
+		if s.harbor {
+			kind, knobs = "harbor", harbortest.Knobs{ArtifactRight: true, DeleteRight: true}
+		}
+		s.faulty = s.host.Registry(harbortest.Config{Knobs: knobs})
 		client.URL, client.Username = s.faulty.URL, s.faulty.Username()
 		client.Password = func() (string, error) { return s.faulty.Password(), nil }
 		file := filepath.Join(s.dir, "password")
 		must(s.t, os.WriteFile(file, []byte(s.faulty.Password()), 0o600))
-		s.settings += fmt.Sprintf("registry: {type: oci, url: %q, username: %q, passwordFile: %q}\n",
-			client.URL, client.Username, file)
+		s.settings += fmt.Sprintf("registry: {type: %s, url: %q, username: %q, passwordFile: %q}\n",
+			kind, client.URL, client.Username, file)
 	case s.own:
 		s.startRegistry(true)
 		s.settings += fmt.Sprintf("registry: {type: oci, url: %q}\n", client.URL)

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/purge"
@@ -193,11 +194,16 @@ func (a *Agent) buildAdmin() (err error) {
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
 		Comparing: a.sweeper.Comparing, Reach: a.overview.Reach, Events: a.Events, Logger: a.Logger,
 	}
+	a.pins = &pins.Pinner{
+		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Store: a.Store, Desired: a.desired,
+		Content: a.content, Sites: a.sites, Publisher: a.publisher, Reach: a.overview.Reach, Pushed: work.NewNudge(),
+		CatalogName: a.Names.CatalogName, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
+	}
 	a.admin = &admin.Parts{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member,
 		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
 		Dial: a.Peers.Conn, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
-		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry,
+		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry, Pins: a.pins,
 		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
 		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}

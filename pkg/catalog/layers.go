@@ -71,6 +71,9 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	if err := e.m.checkNotPurged(ref, it.Target.GetDigest()); err != nil {
 		return err
 	}
+	if err := e.m.checkPinTarget(ref, it.Target.GetDigest()); err != nil {
+		return err
+	}
 	rec := e.record(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}

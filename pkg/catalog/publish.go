@@ -78,12 +78,17 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 			return nil, err
 		}
 	}
+	if err := m.checkPinTarget(ref, p.Target.Digest); err != nil {
+		return nil, err
+	}
 	resolved := m.resolvedBy(ref, p)
 	if len(p.Settles) > 0 && len(resolved) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 	e := m.edit(actor)
-	if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) && !Optional(held) {
+	if p.Pin != nil && m.level >= LifecycleLevel {
+		err = e.pin(held, p)
+	} else if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) && !Optional(held) {
 		err = e.addReferrers(e.record(ref), p)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil

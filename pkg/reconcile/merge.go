@@ -159,6 +159,7 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  O = T, B = T, same revision                        none
 //	  O = T, else                                        adopt      with referrers, if the record has some
 //	  no record, O −                                     none
+//	  record is a pin, O ≠ T                             deliver    whatever the settings are
 //	no record, O exists
 //	  HQ, publishable, not existing, not distrusted      publish
 //	  else                                               foreign
@@ -229,6 +230,9 @@ func Merge(in Input) Verdict {
 	}
 	if in.Ours.Digest == catalog.TagDigest(t) {
 		return mergeEqual(in)
+	}
+	if catalog.IsPin(t) && !t.GetDeleted() {
+		return verdict(Deliver, "it is pinned")
 	}
 	if in.Own && in.Base.Known && t.GetRevision() > in.BaseRevision {
 		in.Base, in.BaseRevision = Side{Known: true, Digest: catalog.TagDigest(t)}, t.GetRevision()

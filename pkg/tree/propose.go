@@ -384,7 +384,7 @@ func (l *leadership) assign(slots []*slot) {
 			p.Revision, p.Group = next, l.n.cfg.Group
 			ref, expect = catalog.Ref{Repository: p.Repository, Tag: p.Tag}, p.Expect
 			held, _ := snap.Get(ref)
-			unchanged = ahead[ref] == 0 && (isUnchanged(held, p) && len(p.Settles) == 0 ||
+			unchanged = ahead[ref] == 0 && (isUnchanged(held, p) && len(p.Settles) == 0 && p.Pin == nil ||
 				changesTarget(held, p) && snap.ActiveRollout(ref) != nil)
 		case s.change.GetUnpublish() != nil:
 			u := s.change.GetUnpublish()

@@ -1,9 +1,13 @@
 package view
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/pasted"
+)
 
 // Clean makes untrusted text safe to print: it replaces control characters, and with them escape sequences,
-// and puts the text on one line.
+// and puts the text on one line. It writes the refs of pins as REPOSITORY@DIGEST.
 func Clean(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
@@ -14,5 +18,5 @@ func Clean(s string) string {
 			return '\uFFFD'
 		}
 		return r
-	}, s)
+	}, pasted.Pins(s))
 }

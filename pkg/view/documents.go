@@ -225,6 +225,8 @@ type Publish struct {
 	Sites         *[]Site `json:"sites,omitempty"` // the delivery receipt, with --wait
 	// AsOf is the time of Sites.
 	AsOf *time.Time `json:"asOf,omitempty"`
+	// PinnedUntil is when a pin ends, if it does.
+	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
 }
 
 // Images is the document of `images`.
@@ -251,6 +253,8 @@ type Image struct {
 	// was not counted.
 	Delivered *uint32 `json:"delivered,omitempty"`
 	Sites     uint32  `json:"sites,omitempty"`
+	// PinnedUntil is when a pin ends, if it does.
+	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
 }
 
 // Event is one line of `events`.
@@ -480,7 +484,7 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 func PublishOf(r *adminv1.PublishResponse, sites *[]Site) Publish {
 	return Publish{
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(), Copies: r.GetCopies(),
-		Message: r.GetMessage(), Sites: sites,
+		Message: r.GetMessage(), Sites: sites, PinnedUntil: moment(r.GetPinnedUntil()),
 	}
 }
 
@@ -489,7 +493,7 @@ func ImageOf(r *adminv1.ImagesResponse) Image {
 	image := Image{
 		Ref: r.GetRef(), Digest: r.GetDigest(), Held: r.GetHeld(), MediaType: r.GetMediaType(), Size: r.GetSize(), Revision: r.GetRevision(),
 		PublishedAt: moment(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
-		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(),
+		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(), PinnedUntil: moment(r.GetPinnedUntil()),
 	}
 	if r.GetSites() > 0 {
 		image.Delivered = &r.Delivered

@@ -7,6 +7,8 @@ import (
 	"io"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/pasted"
 )
 
 // JSON writes a document, indented or on one line.
@@ -59,7 +61,7 @@ func marshal(doc any) ([]byte, error) {
 	if err := enc.Encode(doc); err != nil {
 		return nil, fmt.Errorf("writing JSON: %w", err)
 	}
-	return b.Bytes(), nil
+	return []byte(pasted.Pins(b.String())), nil
 }
 
 // yamlNode reads the next JSON value. It is recursive, but our documents are not deep.

@@ -252,7 +252,7 @@ func (d Contexts) Text(s Style) string {
 // Text returns one line.
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
-		count(p.Revision), Plural(int(p.Copies), "copy", "copies"))
+		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntil(p.PinnedUntil)
 	if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}

@@ -237,7 +237,7 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	h.Set("Content-Type", "application/json; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Vary", "Accept-Encoding")
-	body := b.Bytes()
+	body := []byte(pasted.Pins(b.String()))
 	if takesGzip(r) {
 		if packed, err := pack(body); err == nil && packed != nil {
 			h.Set("Content-Encoding", "gzip")

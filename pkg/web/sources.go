@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -97,7 +98,7 @@ func (p parts) put(key string, doc any) { p[key] = doc }
 func (p parts) into(f *feed) error {
 	out := make(map[string][]byte, len(p))
 	for key, doc := range p {
-		b, err := json.Marshal(doc)
+		b, err := marshal(doc)
 		if err != nil {
 			return err
 		}
@@ -211,7 +212,7 @@ func steady(g view.Group) view.Group {
 }
 
 func encoded(doc any) string {
-	b, err := json.Marshal(doc)
+	b, err := marshal(doc)
 	if err != nil {
 		return ""
 	}
@@ -299,7 +300,7 @@ func eventSource(fabric Fabric) source {
 				first = e.First.UnixNano()
 			}
 			key := fmt.Sprintf("%d/%s/%s/%s", first, e.Reason, e.Ref, e.Message)
-			b, err := json.Marshal(e)
+			b, err := marshal(e)
 			if err != nil {
 				return err
 			}
@@ -315,4 +316,10 @@ func eventSource(fabric Fabric) source {
 			return nil
 		})
 	}
+}
+
+// marshal returns a document as JSON, with the refs of pins as people write them.
+func marshal(doc any) ([]byte, error) {
+	b, err := json.Marshal(doc)
+	return []byte(pasted.Pins(string(b))), err
 }

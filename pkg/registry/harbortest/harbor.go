@@ -221,6 +221,7 @@ func (r *repository) putTag(tag, digest string) {
 type manifest struct {
 	mediaType string
 	content   []byte
+	pushed    time.Time
 }
 
 // New returns an empty Harbor. The caller must close it.

@@ -2,6 +2,7 @@ package harbortest
 
 import (
 	"cmp"
+	"encoding/json"
 	"maps"
 	"net/http"
 	"slices"
@@ -64,9 +65,9 @@ func (h *Harbor) listRepositories(w http.ResponseWriter, r *http.Request, known 
 	writePage(w, r, out)
 }
 
-// listArtifacts serves projects/P/repositories/R/artifacts for the query q=tags=*.
+// listArtifacts serves projects/P/repositories/R/artifacts for the queries q=tags=* and q=tags=nil.
 func (h *Harbor) listArtifacts(w http.ResponseWriter, r *http.Request, parts []string) {
-	if len(parts) != 5 || parts[2] != "repositories" || r.URL.Query().Get("q") != "tags=*" {
+	if len(parts) != 5 || parts[2] != "repositories" || !slices.Contains([]string{"tags=*", "tags=nil"}, r.URL.Query().Get("q")) {
 		fail(w, http.StatusNotFound, "NOT_FOUND", "path not found")
 		return
 	}
@@ -79,6 +80,10 @@ func (h *Harbor) listArtifacts(w http.ResponseWriter, r *http.Request, parts []s
 		return
 	case rp == nil:
 		rp = &repository{} // Harbor lists nothing, and reports no error
+	}
+	if r.URL.Query().Get("q") == "tags=nil" {
+		writePage(w, r, rp.withoutTag())
+		return
 	}
 	type tag struct {
 		Name string `json:"name"`
@@ -98,4 +103,28 @@ func (h *Harbor) listArtifacts(w http.ResponseWriter, r *http.Request, parts []s
 		out = append(out, entry{digest, tags[digest]})
 	}
 	writePage(w, r, out)
+}
+
+// withoutTag lists the artifacts that have no tag, are no part of an index, and have no subject.
+func (r *repository) withoutTag() []map[string]string {
+	hidden := slices.Collect(maps.Values(r.tags))
+	for digest, m := range r.manifests {
+		var parsed struct {
+			Manifests []struct{ Digest string }
+			Subject   *struct{}
+		}
+		if json.Unmarshal(m.content, &parsed) == nil && parsed.Subject != nil {
+			hidden = append(hidden, digest)
+		}
+		for _, part := range parsed.Manifests {
+			hidden = append(hidden, part.Digest)
+		}
+	}
+	out := []map[string]string{}
+	for _, digest := range slices.Sorted(maps.Keys(r.manifests)) {
+		if !slices.Contains(hidden, digest) {
+			out = append(out, map[string]string{"digest": digest, "push_time": r.manifests[digest].pushed.UTC().Format(timeFormat)})
+		}
+	}
+	return out
 }

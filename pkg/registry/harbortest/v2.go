@@ -381,7 +381,7 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 		return
 	}
 	rp.pushed = true
-	rp.manifests[digest] = manifest{mediaType: r.Header.Get("Content-Type"), content: content}
+	rp.manifests[digest] = manifest{mediaType: r.Header.Get("Content-Type"), content: content, pushed: time.Now()}
 	if !there || !byDigest && rp.tags[reference] != digest {
 		h.touch(repo)
 	}

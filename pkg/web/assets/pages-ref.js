@@ -41,7 +41,7 @@ export function refPage(live, ref, go) {
 
 export function summary(doc, sites) {
   const wanted = sites.filter((x) => x.state !== "unsubscribed"), done = wanted.filter((x) => x.state === "delivered").length, left = sites.reduce((n, x) => n + x.bytesLeft, 0);
-  const at = doc.ref.lastIndexOf(":");
+  const at = doc.ref.search(/[:@]/);
   return [
     h("div", { class: "headline" }, h("h1", { class: "mono" }, doc.ref.slice(0, at), h("span", { class: "tagname" }, doc.ref.slice(at)))),
     h("p", { class: "sum" }, doc.digest || doc.held ? h("code", { class: "digest" }, doc.digest || t("ref.nothing"), doc.held ? " → " + doc.held : "") : h("span", {}, t("ref.deleted")), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))),

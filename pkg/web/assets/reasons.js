@@ -34,6 +34,7 @@ const zh = {
   "Purged": "镜像已清除",
   "PurgeRefused": "清除被拒绝",
   "HoldsKept": "保留标签不可删除",
+  "PinFailed": "摘要固定失败",
   "LeadershipMoved": "根已移交",
   "Lost": "内容丢失",
   "MemberAdded": "已添加成员",

@@ -36,6 +36,9 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 	if err != nil {
 		return nil, err
 	}
+	if catalog.PinnedDigest(ref.Tag) != "" {
+		return s.lookForPin(ctx, ref)
+	}
 	p := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
 	if s.Parts.Registry == nil {
 		return p, nil

@@ -45,6 +45,11 @@ func (s *Server) Publish(
 	}
 	if s.Parts.Config.Headquarters() {
 		switch {
+		case len(req.GetImageIds()) > 0: // first, since the guard leaves the repositories of such a request to it
+			if err := s.root().Sync(ctx); err != nil {
+				return err
+			}
+			return s.pin(req, catalog.Ref{}, actor, stream)
 		case req.GetExisting():
 			return s.listExisting(req, actor, stream)
 		case req.GetLook() != "":
@@ -56,7 +61,7 @@ func (s *Server) Publish(
 		}
 	}
 	ref, err := overview.ParseRef(req.GetRef())
-	if err != nil && !req.GetExisting() {
+	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
 		return err
 	}
 	if err := s.headquarters("publish"); err != nil {
@@ -64,6 +69,12 @@ func (s *Server) Publish(
 	}
 	if err := s.root().Sync(ctx); err != nil {
 		return err // what is here may have been replaced long ago
+	}
+	if catalog.PinnedDigest(ref.Tag) != "" {
+		return s.pin(req, ref, actor, stream)
+	}
+	if req.GetPinFor() != nil {
+		return status.Errorf(codes.InvalidArgument, "%s is a tag, and only a digest can be pinned for a time", ref)
 	}
 	settings := s.Parts.Node.Catalog().Settings()
 	if settings == nil {

@@ -33,6 +33,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
@@ -77,6 +78,7 @@ type Parts struct {
 	History   *history.History
 	Issuer    *issuer.Issuer
 	Overview  *overview.Overview
+	Pins      *pins.Pinner
 	Publisher *publish.Publisher
 
 	Explainer *causes.Explainer

@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -15,11 +16,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// FetchAhead makes this registry hold all content of a record that has releases, before its tag moves. If it
+// FetchAhead makes this registry hold all content of a pin, or of a record that has releases. If it
 // is here already, that costs only a read of the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	raw, _ := dr.Desired.Record(ref)
-	if len(raw.GetReleases()) == 0 || catalog.Optional(raw) {
+	if !desired.HoldsContent(raw) || catalog.Optional(raw) {
 		dr.Refs.SetAhead(ref, 0)
 		return nil
 	}
@@ -28,6 +29,9 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	}
 	if err := dr.Node.CheckRecord(raw); err != nil {
 		return err
+	}
+	if len(raw.GetReleases()) == 0 {
+		return dr.holdPin(ctx, raw)
 	}
 	for _, t := range catalog.Content(raw) {
 		if err := dr.fetchTarget(ctx, raw, t); err != nil {
@@ -46,6 +50,18 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		}
 	}
 	return nil
+}
+
+// holdPin holds the image of a pin, so that the tag can be put back without a transfer.
+func (dr *Deliverer) holdPin(ctx context.Context, rec *catalogv1.Record) error {
+	held, err := dr.Registry.HoldsAll(rec.GetRepository(), rec.GetTarget().GetDigest())
+	if err == nil && !held {
+		err = dr.HoldContent(ctx, rec)
+	}
+	if err == nil {
+		dr.Refs.SetAhead(catalog.RefOf(rec), rec.GetRevision())
+	}
+	return err
 }
 
 // aheadReason returns why content is delivered ahead of its tag.

@@ -124,6 +124,11 @@ func (v *View) UndoUntil(rec *catalogv1.Record) time.Time {
 	return rec.GetPublishedAt().AsTime().Add(v.Catalog().HoldTime())
 }
 
+// HoldsContent reports whether a site holds the content of a record, whatever its tag shows.
+func HoldsContent(raw *catalogv1.Record) bool {
+	return len(raw.GetReleases()) > 0 || catalog.IsPin(raw)
+}
+
 // HasContent reports whether a digest is a target of a record, for any group.
 func HasContent(rec *catalogv1.Record, digest string) bool {
 	return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })

@@ -105,7 +105,7 @@ func OwnRepository(repo string) bool {
 
 // Publishable reports whether a push to a ref is published automatically.
 func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
-	if registry.IsHoldTag(ref.Tag) || OwnRepository(ref.Repository) {
+	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || OwnRepository(ref.Repository) {
 		return false
 	}
 	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {

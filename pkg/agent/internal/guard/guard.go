@@ -396,6 +396,10 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 // action returns what a request is about.
 func (g *Guard) action(verb access.Verb, req any) access.Action {
 	a := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
+	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
+		a.AnyRepository = true // the handler finds out which repositories they mean
+		return a
+	}
 	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
 		a.Repositories = append(a.Repositories, repositoryOf(r.GetRef()))
 	}

@@ -58,6 +58,7 @@ func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record)
 				MediaType: rec.GetTarget().GetMediaType(), Size: size(rec), Revision: rec.GetRevision(),
 				PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
 				Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
+				PinnedUntil: catalog.PinnedUntil(raw),
 			}
 			if desired.HeldReason(raw, rec) != "" {
 				image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false

@@ -159,7 +159,7 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, _ := snap.Get(ref)
 		_, fallback := registry.IsFallbackTag(tag)
-		if catalog.TagDigest(rec) == "" && !fallback && !registry.IsHoldTag(tag) && o.History.DescribeExisting(ref) == "" {
+		if catalog.TagDigest(rec) == "" && !fallback && !registry.IsHoldTag(tag) && catalog.PinnedDigest(tag) == "" && o.History.DescribeExisting(ref) == "" {
 			refs = append(refs, ref)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -41,6 +42,9 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
 	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
 	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
+	if until := catalog.PinnedUntil(rec); until != nil {
+		w.Notes = append(w.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
+	}
 	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(w.Sites, rec.GetOrigin())
 	}

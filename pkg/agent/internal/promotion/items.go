@@ -62,7 +62,7 @@ func (pl *Planner) Items(
 		if err != nil {
 			return nil, nil, err
 		}
-		if !desired.Publishable(settings.GetPublish(), target) {
+		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
 			return nil, nil, overview.NotPublishable(target)
 		}
 		if fault := pl.Policies().StopsPromotion(target.Repository); fault != "" {
@@ -173,4 +173,10 @@ func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1
 	}
 	return status.Errorf(codes.FailedPrecondition, "%s never was %s, as far as is remembered; name a digest that "+
 		"'fanoutctl describe %s' lists, or push the whole image under a tag first", ref, digest, ref)
+}
+
+// isPinOfPublished reports whether a ref is that of a pin in a repository that is published.
+func isPinOfPublished(settings *catalogv1.GroupSettings, ref catalog.Ref) bool {
+	return catalog.PinnedDigest(ref.Tag) != "" &&
+		desired.Publishable(settings.GetPublish(), catalog.Ref{Repository: ref.Repository})
 }

@@ -6,6 +6,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -22,10 +23,10 @@ func (t *Table) SetAhead(ref catalog.Ref, revision uint64) {
 // ForgetAhead notes that the registry may have lost any content.
 func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.ahead = 0 }) }
 
-// HasAhead reports whether all content of a record is here. Without releases, or after it has expired, there is
+// HasAhead reports whether all content of a record is here. Without releases or a pin, or after it has expired, there is
 // nothing to bring ahead of the tag.
 func (t *Table) HasAhead(raw *catalogv1.Record) bool {
-	return len(raw.GetReleases()) == 0 || catalog.Optional(raw) || t.get(catalog.RefOf(raw)).ahead == raw.GetRevision()
+	return !desired.HoldsContent(raw) || catalog.Optional(raw) || t.get(catalog.RefOf(raw)).ahead == raw.GetRevision()
 }
 
 // repairKeys is the prefix of the store's keys for refs that need a repair. Without them, damage might not be

@@ -61,6 +61,9 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 	frozen := freeze != nil && slices.Contains(raw.GetHistory(), digest)
 	kept := (current || frozen) && view.KeepsIn(snap, ref)
 	if kept && !catalog.Expired(raw) && view.MovesTags(ref.Repository) {
+		if catalog.IsPin(raw) && !view.Project(raw).GetDeleted() {
+			return Pinned, nil
+		}
 		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(raw) {
 			return Staged, nil
 		}

@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -255,7 +256,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
 // forgetLostHolds forgets the holds of a record that the registry does not list, and reports whether there
 // are any.
 func (s *Sweeper) forgetLostHolds(raw *catalogv1.Record, tags map[string]string) (lost bool, err error) {
-	if len(raw.GetReleases()) == 0 || tags == nil {
+	if !desired.HoldsContent(raw) || tags == nil {
 		return false, nil
 	}
 	for _, t := range catalog.Content(raw) {

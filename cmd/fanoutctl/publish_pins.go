@@ -1,0 +1,144 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+const (
+	// maxIDBytes bounds a list of image IDs. It has one for each container of all clusters.
+	maxIDBytes = 256 << 20
+	// maxIDLength bounds one ID, and idsPerCall the IDs in one request.
+	maxIDLength = 1024
+	idsPerCall  = 1000
+)
+
+// pinFlags are the flags to pin digests.
+type pinFlags struct {
+	file string
+	time days
+}
+
+func (f *pinFlags) add(cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&f.file, "file", "f", "", "file with image IDs to pin, as kubectl prints them, or - for stdin")
+	cmd.Flags().Var(&f.time, "for", "pin the digests for at least this time, such as 30d (default: without an end)")
+}
+
+// args checks the arguments beside these flags, and leaves the rest to others.
+func (f *pinFlags) args(others cobra.PositionalArgs) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, given []string) error {
+		set := cmd.Flags().Changed
+		switch {
+		case set("file") && (len(given) > 0 || set("existing") || set("dry-run") || set("wait")):
+			return errors.New("--file can't be combined with a REF, --existing, --dry-run or --wait")
+		case f.file != "":
+			return nil
+		case f.time > 0 && (set("existing") || slices.ContainsFunc(given, func(ref string) bool { return pasted.Parse(ref).Digest == "" })):
+			return errors.New("--for is only for digests; write REPOSITORY@DIGEST, or use --file")
+		}
+		return others(cmd, given)
+	}
+}
+
+// duration returns the time of the pins, or nil if they don't end.
+func (f *pinFlags) duration() *durationpb.Duration {
+	if f.time == 0 {
+		return nil
+	}
+	return durationpb.New(time.Duration(f.time))
+}
+
+// imageIDs returns the different image IDs in a text, without the prefixes of container runtimes.
+func imageIDs(text string) (ids []string) {
+	seen := map[string]bool{"": true, "<none>": true}
+	separates := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
+	for line := range strings.Lines(text) {
+		line, _, _ = strings.Cut(line, "#")
+		for id := range strings.FieldsFuncSeq(line, separates) {
+			if _, rest, ok := strings.Cut(id, "://"); ok {
+				id = rest
+			} else if !strings.Contains(id, "]:") { // the brackets of a list, and not of an IPv6 address
+				id = strings.Trim(id, "[]")
+			}
+			if id = strings.ToValidUTF8(id[:min(len(id), maxIDLength)], ""); !seen[id] {
+				ids, seen[id] = append(ids, id), true
+			}
+		}
+	}
+	return ids
+}
+
+func (a *app) readImageIDs(name string) ([]string, error) {
+	read := func() ([]byte, error) { return bounded.ReadFileUpTo(name, maxIDBytes) }
+	if name == "-" {
+		name, read = "stdin", func() ([]byte, error) { return bounded.Read("stdin", a.stdin, maxIDBytes) }
+	}
+	data, err := read()
+	if err != nil {
+		return nil, err
+	}
+	text, flaw := textfile.Decode(data)
+	if flaw != nil {
+		return nil, fmt.Errorf("%s: line %d %s", name, flaw.Line, flaw.Text)
+	}
+	ids := imageIDs(string(text))
+	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
+		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
+	}
+	return ids, nil
+}
+
+// pinFile pins the images that a file lists.
+func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
+	ids, err := a.readImageIDs(f.file)
+	if err != nil {
+		return err
+	}
+	counts := map[string]int{}
+	err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		for part := range slices.Chunk(ids, idsPerCall) {
+			req := &adminv1.PublishRequest{ImageIds: part, PinFor: f.duration()}
+			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+				if counts[r.GetOutcome()]++; r.GetDone() || r.GetOutcome() == "unchanged" && a.flags.output == "table" {
+					return nil
+				}
+				return a.printLine(view.PinOf(r))
+			})
+			if status.Code(err) == codes.InvalidArgument { // it finds no ref
+				return &advice.Problem{What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
+					Hint: "Upgrade all agents of headquarters."}
+			} else if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	summary := fmt.Sprintf("%s: %d pinned, %d extended, %d unchanged, %d skipped, %d failed", view.Plural(len(ids), "image ID"),
+		counts["pinned"], counts["extended"], counts["unchanged"], counts["skipped"], counts["failed"])
+	if counts["failed"] > 0 {
+		return &exitError{code: exitFailed, text: summary}
+	}
+	fmt.Fprintln(a.stderr, summary+".")
+	return nil
+}

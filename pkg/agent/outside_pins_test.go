@@ -1,0 +1,250 @@
+package agent_test
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// publishes returns the responses to a publish.
+func (s *site) publishes(req *adminv1.PublishRequest) (all []*adminv1.PublishResponse, err error) {
+	stream, err := s.admin.Publish(s.t.Context(), req)
+	for err == nil {
+		var p *adminv1.PublishResponse
+		if p, err = stream.Recv(); err == nil {
+			all = append(all, p)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return all, err
+}
+
+// pinIDs pins image IDs, and wants an outcome for each.
+func (s *site) pinIDs(least time.Duration, want map[string]string) {
+	s.t.Helper()
+	req := &adminv1.PublishRequest{}
+	if least > 0 {
+		req.PinFor = durationpb.New(least)
+	}
+	for id := range want {
+		req.ImageIds = append(req.ImageIds, id)
+	}
+	all, err := s.publishes(req)
+	if err != nil || len(all) != len(want)+1 {
+		s.t.Fatalf("%v, %v", all, err)
+	}
+	for _, p := range all[:len(want)] {
+		if p.GetOutcome() != want[p.GetImageId()] {
+			s.t.Errorf("got %v, want %s", p, want[p.GetImageId()])
+		}
+	}
+}
+
+func (s *site) pushByDigest(repo string, img registrytest.Image) string {
+	s.t.Helper()
+	registrytest.Push(s.t, s.registry, repo, img.Manifest.Digest, img)
+	return img.Manifest.Digest
+}
+
+// pushIndex pushes an index of images that the repository has.
+func (s *site) pushIndex(repo, reference string, parts ...registry.Manifest) string {
+	s.t.Helper()
+	index := registrytest.NewIndex(parts...)
+	if reference == "" {
+		reference = index.Digest
+	}
+	must(s.t, s.registry.PutManifest(s.t.Context(), repo, reference, index))
+	return index.Digest
+}
+
+func pinTag(repo, digest string) string { return catalog.PinRef(repo, digest).String() }
+
+// hasPins wants exactly the pins of some digests in the catalog.
+func (s *site) hasPins(digests ...string) {
+	s.t.Helper()
+	doc, err := ask[view.Images](s, "images")
+	must(s.t, err)
+	var pins []string
+	for _, image := range doc.Images {
+		if strings.Contains(image.Ref, "@") {
+			pins = append(pins, image.Ref)
+		}
+	}
+	if err := says(strings.Join(pins, " "), digests...); err != nil || len(pins) != len(digests) {
+		s.t.Fatalf("the pins are %v, want %v", pins, digests)
+	}
+}
+
+func TestPins_Life(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "a", group: "hq", extra: "publish: {deletes: propagate}\n"},
+			spec{name: "b", group: "hq", extra: "publish: {deletes: propagate}\n"},
+			spec{name: "p", group: "hq/p", extra: "drift: {deleted: accept}\n", keys: `, names: [{match: "team/**", as: "mirror/**"}]`},
+			spec{name: "q", group: "hq/q", own: true, extra: "drift: {deleted: accept}\n"})
+		a, b, p, q := sites["a"], sites["b"], sites["p"], sites["q"]
+		bare := b.pushByDigest("ops/operand", image(100_000, 1))
+		ref, tag := "ops/operand@"+bare, pinTag("ops/operand", bare)
+		_, err := a.get("/api/v1/where?ref=" + ref)
+		must(t, says(err.Error(), "is not pinned", "fanoutctl publish "+ref))
+		_, err = a.publishes(&adminv1.PublishRequest{Ref: "ops/other@" + bare})
+		isCode(t, "an unknown digest", err, codes.NotFound)
+
+		p.kill() // it is away, and the image is in the registry of another member
+		_, err = a.publishes(&adminv1.PublishRequest{Ref: ref})
+		must(t, err)
+		p.start()
+		a.quiet(ref, bare)
+		time.Sleep(time.Second)
+		before := received(a, q)
+		a.deleteTag(tag)
+		q.deleteTag(tag)
+		a.shows(tag, bare)
+		q.shows(tag, bare)
+		if got := received(a, q) - before; got > 0 {
+			t.Errorf("the repairs took %v bytes", got)
+		}
+
+		part := image(100, 1)
+		a.pushByDigest("team/app", part)
+		index := a.pushIndex("team/app", "1", part.Manifest)
+		a.quiet("team/app:1", index)
+		newer := a.push("team/app:1", image(100, 1))
+		a.push(pinTag("team/app", newer), image(100, 1)) // nobody publishes such a tag
+		a.quiet("team/app:1", newer)
+		running := "p.example:5000/mirror/app@" + part.Manifest.Digest
+		b.pinIDs(10*time.Minute, map[string]string{running: "pinned", "hq.example/" + ref: "unchanged", bare: "skipped",
+			"registry.k8s.io/pause@" + bare: "skipped", "docker.io/team/app@" + bare: "skipped", "team/app:1": "failed"})
+		a.quiet("team/app@"+index, index)
+		time.Sleep(time.Minute)
+		a.pinIDs(10*time.Minute, map[string]string{running: "unchanged"})
+		a.pinIDs(time.Second, map[string]string{running: "unchanged"})
+		a.pinIDs(15*time.Minute, map[string]string{running: "extended"})
+		time.Sleep(15 * time.Minute)
+		a.hasPins(bare, index)
+		time.Sleep(4 * time.Minute)
+		a.hasPins(bare)
+		must(t, q.gone(pinTag("team/app", index)))
+
+		// A second unpublish of a digest does not delete the tag that has it.
+		a.pinIDs(0, map[string]string{"team/app@" + newer: "pinned"})
+		a.shows(pinTag("team/app", newer), newer)
+		for range 2 {
+			_, err = a.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "team/app@" + newer})
+			must(t, err)
+		}
+		a.quiet("team/app:1", newer)
+		a.hasPins(bare)
+	})
+}
+
+func TestPins_Staged(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "p", group: "hq/p"}, spec{name: "q", group: "hq/q"})
+		hq, p, q := sites["hq"], sites["p"], sites["q"]
+		hq.stage()
+		const all = `{name: all, groups: ["**"]}`
+		promote := func(wave string) (string, promotion) {
+			digest := hq.push("prod/web:live", image(100, 1))
+			r := hq.promote("prod/web:live@"+digest, "", wave)
+			r.in("succeeded", 1)
+			return digest, r
+		}
+		pinnedAt := func(digest, outcome string, want ...*site) {
+			t.Helper()
+			hq.pinIDs(0, map[string]string{"prod/web@" + digest: outcome})
+			time.Sleep(10 * time.Second)
+			for _, s := range []*site{p, q} {
+				if has := s.gone(pinTag("prod/web", digest)) != nil; has != slices.Contains(want, s) {
+					t.Errorf("%s has the pin: %v", s.name, has)
+				}
+			}
+		}
+		old, _ := promote(all)
+		promote(all)
+		bad, r := promote(all)
+		r.steer("rollback")
+		eventually(t, "the rollback", func() error { return says(r.document().Phase, catalog.RolloutRolledBack) })
+		pinnedAt(bad, "pinned")
+		pinnedAt(old, "pinned", p, q)
+
+		canary := hq.push("prod/web:live", image(100, 1))
+		pinnedAt(canary, "pinned")
+		hq.promote("prod/web:live@"+canary, "", `{name: one, groups: [hq/p]}`).in("succeeded", 1)
+		pinnedAt(canary, "extended", p)
+		pinnedAt(canary, "unchanged", p)
+
+		bare := hq.pushByDigest("prod/web", image(100, 1))
+		pinnedAt(bare, "pinned")
+		hq.promote("prod/web@"+bare, "", all).in("succeeded", 1)
+		pinnedAt(bare, "unchanged", p, q)
+		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:live"},
+			As: catalog.PinRef("prod/web", old).Tag})
+		if err == nil || !strings.Contains(err.Error(), "use another tag") {
+			t.Errorf("a promotion to the tag of another pin: %v", err)
+		}
+	})
+}
+
+func TestPins_FromBelow(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", own: true}, spec{name: "p", group: "hq/p", own: true})
+		hq, p := sites["hq"], sites["p"]
+		old := hq.push("team/app:1", image(1000, 2))
+		hq.quiet("team/app:1", old)
+		hq.quiet("team/app:1", hq.push("team/app:1", image(1000, 1)))
+		hq.killRegistry()
+		must(t, os.RemoveAll(filepath.Join(hq.dir, "registry")))
+		hq.startRegistry(true)
+		hq.pinIDs(0, map[string]string{"team/app@" + old: "pinned"})
+		hq.shows(pinTag("team/app", old), old)
+		p.shows(pinTag("team/app", old), old)
+	})
+}
+
+func TestPins_Pushes(t *testing.T) {
+	for name, hqSpec := range map[string]spec{"notified": {own: true}, "listed": {fake: true, harbor: true}} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				hqSpec.name, hqSpec.group, hqSpec.extra = "hq", "hq", "publish: {digests: [ops/**]}\n"
+				hq := start(t, hqSpec)["hq"]
+				if hqSpec.fake {
+					hq.faulty.SetProject("ops", harbortest.Project{})
+					hq.faulty.SetProject("team", harbortest.Project{})
+				}
+				time.Sleep(time.Second)
+				bare, part, tagged := image(100, 1), image(100, 1), image(100, 1)
+				for _, img := range []registrytest.Image{bare, part, tagged, registrytest.NewArtifact("application/x.sig", "", &bare.Manifest)} {
+					hq.pushByDigest("ops/a", img)
+				}
+				hq.pushByDigest("team/other", image(100, 1))
+				time.Sleep(time.Minute)
+				hq.push("ops/a:1", tagged)
+				index := hq.pushIndex("ops/a", "", part.Manifest)
+				time.Sleep(20 * time.Minute)
+				hq.hasPins(bare.Manifest.Digest, index)
+
+				late := hq.pushIndex("ops/a", "", bare.Manifest)
+				time.Sleep(20 * time.Minute)
+				hq.hasPins(late, index)
+			})
+		})
+	}
+}

@@ -1,0 +1,93 @@
+package catalog
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// IsPin reports whether a record pins a digest for any group.
+func IsPin(rec *catalogv1.Record) bool { return PinnedDigest(rec.GetTag()) != "" && !Tombstone(rec) }
+
+// PinnedUntil returns when a pin ends. It returns nil for a pin without an end, and for other records.
+func PinnedUntil(rec *catalogv1.Record) *timestamppb.Timestamp {
+	if !IsPin(rec) {
+		return nil
+	}
+	return rec.GetLifecycle().GetPinnedUntil()
+}
+
+// EndsBefore reports whether a pin ends before a time. nil is a time that never comes.
+func EndsBefore(rec *catalogv1.Record, t *timestamppb.Timestamp) bool {
+	end := PinnedUntil(rec)
+	return end != nil && (t == nil || end.AsTime().Before(t.AsTime()))
+}
+
+// LacksGroups reports whether a pin is missing in groups that should have it.
+func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
+	if want.GetAllGroups() {
+		return rec.GetDeleted()
+	}
+	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return shownDigest(rec, g) == "" })
+}
+
+// checkPinTarget refuses to give the tag of a pin another image.
+func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
+	if pinned := PinnedDigest(ref.Tag); m.level >= LifecycleLevel && pinned != "" && pinned != digest {
+		return refuse(ErrInvalid, "the tag %s pins %s, and can't show %s: use another tag", ref.Tag, pinned, digest)
+	}
+	return nil
+}
+
+// pin creates a pin, or gives it more time or more groups.
+func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
+	ref := Ref{p.Repository, p.Tag}
+	if PinnedDigest(ref.Tag) == "" {
+		return refuse(ErrInvalid, "%s is not the ref of a pin", ref)
+	}
+	until := p.Pin.Until
+	if err := validateTime(ref.String(), until); err != nil {
+		return err
+	}
+	if IsPin(held) && !EndsBefore(held, until) {
+		until = PinnedUntil(held)
+	}
+	if shownDigest(held, p.Group) == "" {
+		if err := e.push(held, p); err != nil {
+			return err
+		}
+	}
+	rec := e.record(ref)
+	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
+		next := &catalogv1.Lifecycle{}
+		proto.Merge(next, rec.Lifecycle)
+		next.PinnedUntil, rec.Lifecycle = proto.CloneOf(until), next
+	}
+	if LacksGroups(rec, p.Pin) && e.m.active(rec) == nil {
+		e.addGroups(rec, p)
+	}
+	if proto.Equal(held, rec) {
+		return refuse(ErrUnchanged, "%s is pinned already", ref)
+	}
+	return validateReleases(ref.String(), rec)
+}
+
+// addGroups gives a pin to more groups. They join the layer of headquarters' push, or all get it as the base.
+func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
+	e.settleAll(rec)
+	content := Content(rec)[0] // a pin has one image
+	top := &layer{Target: content.Descriptor, Referrers: content.Referrers, Groups: merge(p.Pin.Groups, []string{p.Group})}
+	if p.Pin.AllGroups {
+		rebase(rec, top)
+		rec.Releases = nil
+		return
+	}
+	if i := layerIndex(rec, ""); i >= 0 {
+		top.Groups = merge(top.Groups, rec.Releases[i].Groups)
+		rec.Releases = slices.Delete(rec.Releases, i, i+1)
+	}
+	rec.Releases = append(rec.Releases, top)
+}

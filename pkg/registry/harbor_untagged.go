@@ -1,0 +1,38 @@
+package registry
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+)
+
+// Untagged returns the digests of the artifacts without a tag in a repository, each with the time of its push. Harbor
+// leaves out the parts of an index, and referrers. Other registries can't list them: the error is ErrUnsupported.
+func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Time, error) {
+	if !c.harbor {
+		return nil, fmt.Errorf("list artifacts without a tag: %w", ErrUnsupported)
+	}
+	path, err := c.harborArtifactPath(repo, "")
+	if err != nil {
+		return nil, err
+	}
+	type entry struct {
+		Digest string     `json:"digest"`
+		Pushed time.Time  `json:"push_time"`
+		Tags   []struct{} `json:"tags"`
+	}
+	query := url.Values{"q": {"tags=nil"}, "sort": {"id"}, "with_tag": {"true"}, "with_label": {"false"},
+		"with_scan_overview": {"false"}}
+	found := map[string]time.Time{}
+	for a, err := range apiPages[entry](ctx, c, call{op: OpListTags, repo: repo, path: strings.TrimSuffix(path, "/")}, query) {
+		if err != nil {
+			return nil, err
+		}
+		if len(a.Tags) == 0 && ValidDigest(a.Digest) {
+			found[a.Digest] = a.Pushed
+		}
+	}
+	return found, nil
+}

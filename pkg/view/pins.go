@@ -1,0 +1,45 @@
+package view
+
+import (
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// Pin is one line of `publish -f`.
+type Pin struct {
+	SchemaVersion int    `json:"schemaVersion"`
+	ImageID       string `json:"imageID"`
+	// Outcome is pinned, extended, unchanged, skipped or failed.
+	Outcome     string     `json:"outcome"`
+	Ref         string     `json:"ref,omitempty"`
+	Revision    uint64     `json:"revision,omitempty"`
+	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
+	Message     string     `json:"message,omitempty"`
+}
+
+// PinOf converts the response for one image ID.
+func PinOf(r *adminv1.PublishResponse) Pin {
+	return Pin{SchemaVersion: SchemaVersion, ImageID: r.GetImageId(), Outcome: r.GetOutcome(), Ref: r.GetRef(),
+		Revision: r.GetRevision(), PinnedUntil: moment(r.GetPinnedUntil()), Message: r.GetMessage()}
+}
+
+// Text returns one line.
+func (p Pin) Text(Style) string {
+	name := p.Ref
+	if p.Revision == 0 {
+		name = p.ImageID
+	}
+	line := pad(Clean(p.Outcome), 9) + "  " + Clean(name) + pinnedUntil(p.PinnedUntil)
+	if p.Message != "" {
+		line += "  (" + Clean(p.Message) + ")"
+	}
+	return line + "\n"
+}
+
+func pinnedUntil(t *time.Time) string {
+	if t == nil {
+		return ""
+	}
+	return "  until " + stamp(t)
+}
