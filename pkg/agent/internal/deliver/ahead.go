@@ -54,7 +54,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer.
 func (dr *Deliverer) holdPin(ctx context.Context, rec *catalogv1.Record) error {
-	held, err := dr.Registry.HoldsAll(rec.GetRepository(), rec.GetTarget().GetDigest())
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
 	if err == nil && !held {
 		err = dr.HoldContent(ctx, rec)
 	}
