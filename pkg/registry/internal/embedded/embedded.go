@@ -255,6 +255,7 @@ func (e *Registry) listener() net.Listener {
 }
 
 func (e *Registry) newApp(ctx context.Context) (app *handlers.App, err error) {
+	registerHiding()
 	conf := &configuration.Configuration{
 		Storage: configuration.Storage{
 			"filesystem": {"rootdirectory": filepath.Join(e.cfg.Dir, "data")},

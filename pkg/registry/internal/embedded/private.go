@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"path"
 	"strings"
+	"sync"
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
 	"github.com/distribution/distribution/v3/registry/storage/driver"
@@ -46,14 +47,15 @@ func (p private) guard(next http.Handler) http.Handler {
 // hidingName is the name of hiding among the storage middleware of the distribution registry.
 const hidingName = "fanout-private"
 
-func init() {
+// registerHiding makes the middleware known to the distribution registry.
+var registerHiding = sync.OnceFunc(func() {
 	// It fails only if the name is taken.
 	_ = middleware.Register(hidingName, func(_ context.Context, d driver.StorageDriver,
 		options map[string]any) (driver.StorageDriver, error) {
 		p, _ := options[hidingName].(private)
 		return hiding{d, p}, nil
 	})
-}
+})
 
 // hiding is a storage whose lists leave holds out. Since this happens before a list is cut into pages, the pages are
 // full.
