@@ -46,8 +46,8 @@ LONG_TESTS = TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
 	TestThreeTiersFromAnyHeadquartersRegistry TestRootOfHeadquartersKilledDuringCascade \
 	TestReleaseTrain TestPromote_RootKilledInEachPhase TestPromote_ClockOfARoot TestFullDisk TestFullRaftDisk \
 	TestCrash_EveryOperation TestFaults_EveryOperation \
-	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits
-LONG_PACKAGES = ./integration ./pkg/web ./internal/browser ./pkg/store ./pkg/registry
+	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits TestYearOfRetention
+LONG_PACKAGES = ./integration ./pkg/web ./internal/browser ./pkg/store ./pkg/registry ./pkg/agent
 empty =
 .PHONY: test-long
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser

@@ -63,6 +63,7 @@ type spec struct {
 	own         bool   // its registry runs beside the agent, and sends notifications
 	fake        bool   // its registry takes faults, has a login, and sends no notifications
 	harbor      bool   // with fake: the registry is a Harbor
+	webhooks    bool   // with harbor: it sends webhooks
 }
 
 type site struct {
@@ -98,6 +99,12 @@ func (l *lockedBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
+}
+
+func (l *lockedBuffer) reset() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.b.Reset()
 }
 
 func must(t *testing.T, err error) {
@@ -154,7 +161,11 @@ func (s *site) configure(members, parents []*site) {
 		if s.harbor {
 			kind, knobs = "harbor", harbortest.Knobs{ArtifactRight: true, DeleteRight: true}
 		}
-		s.faulty = s.host.Registry(harbortest.Config{Knobs: knobs})
+		fake := harbortest.Config{Knobs: knobs}
+		if s.webhooks {
+			fake.HookURL = "http://" + s.host.Addr(7402) + "/hooks/harbor"
+		}
+		s.faulty = s.host.Registry(fake)
 		client.URL, client.Username = s.faulty.URL, s.faulty.Username()
 		client.Password = func() (string, error) { return s.faulty.Password(), nil }
 		file := filepath.Join(s.dir, "password")
