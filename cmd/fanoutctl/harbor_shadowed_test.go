@@ -168,6 +168,9 @@ func (s *shadowed) Describe(_ context.Context, r *adminv1.DescribeRequest) (*adm
 		publish := &catalogv1.PublishSettings{Deletes: s.deletes}
 		return &adminv1.DescribeResponse{Settings: &catalogv1.GroupSettings{Publish: publish}}, nil
 	}
+	if r.GetName() == "group/hq/south" { // rules leave from there
+		return &adminv1.DescribeResponse{}, nil
+	}
 	if r.GetName() != "group/hq/gd" {
 		return nil, status.Errorf(codes.NotFound, "no group, site or ref %q", r.GetName())
 	}
