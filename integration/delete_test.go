@@ -69,7 +69,7 @@ func TestDeletedSignature(t *testing.T) {
 			if policy == "propagate" {
 				eventually(t, "the signature goes in the province", func() error { return gone(t, gd, tag) })
 			} else {
-				refState(t, hq, tag, "hq-a", "drifted", "deletions are not propagated")
+				refState(t, hq, tag, "hq-a", "expired", "headquarters has deleted")
 				shows(t, gd, tag, signature)
 			}
 			eventually(t, "the referrer's deletion is reported", func() error {

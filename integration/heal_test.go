@@ -19,8 +19,14 @@ func holds(t testing.TB, s *site, repo string) (dirs []string) {
 	if _, data, shared := strings.Cut(s.keys, "data: "); shared {
 		root = strings.Split(data, `"`)[1]
 	}
+	if s.own != nil {
+		root = s.own.Dir
+	}
+	if s.own == nil || !s.own.Distribution {
+		root = filepath.Join(root, "data")
+	}
 	for _, pattern := range []string{repo + "/_manifests/tags/fanout-hold.*", "fanout/held/_manifests/tags/*"} {
-		found, err := filepath.Glob(filepath.Join(root, "data/docker/registry/v2/repositories", pattern))
+		found, err := filepath.Glob(filepath.Join(root, "docker/registry/v2/repositories", pattern))
 		if err != nil {
 			t.Fatal(err)
 		}

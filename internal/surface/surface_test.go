@@ -54,6 +54,7 @@ var documents = map[string]any{
 	"policy":                            view.Policies{},
 	"promote":                           view.Promotion{},
 	"publish":                           view.Publish{},
+	"publish -f":                        view.Pin{},
 	"publish --existing":                view.Existing{},
 	"release diff":                      view.ReleaseDiff{},
 	"rollout list":                      view.Rollouts{},

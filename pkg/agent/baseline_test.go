@@ -458,7 +458,8 @@ func testBaselineCostsOneListMore(t *testing.T) {
 	until(t, "what the tags show is known", func() bool {
 		return m.Queue.Idle() && m.history.Existing.Images.Load() == refs && !unread(states(t, m.Agent))
 	})
-	if lists, tags, read := c.of("GET tags"), c.of("HEAD manifests"), c.read; lists != 2*refs/tagsPer || tags != refs || read != 0 {
+	const ofHolds = 1 // only the first sweep lists the private holds
+	if lists, tags, read := c.of("GET tags"), c.of("HEAD manifests"), c.read; lists != 2*refs/tagsPer+ofHolds || tags != refs || read != 0 {
 		t.Errorf("a first sweep of %d refs asked for %d lists and %d tags, and read %d manifests", refs, lists, tags, read)
 	}
 	c.sweep(t, m.Agent, false) // finds which blobs can be mounted

@@ -89,7 +89,7 @@ func testShadow(t *testing.T) {
 	second, base := hq.push("app/web:2"), hq.push("base/os:1")
 	gd.state("app/web:2", "accepted", "would deliver "+second)
 	gd.state("base/os:1", "accepted", "would deliver "+base)
-	if checks := gd.doctor.CheckRights(t.Context()); len(checks) != 1 || checks[0].State != "ok" {
+	if checks := gd.doctor.CheckRights(t.Context()); len(checks) != 2 || checks[0].State != "ok" || checks[1].State != "ok" {
 		t.Errorf("doctor: %+v", checks)
 	}
 	if writes := append(changed(a), changed(b)...); len(writes) > 0 {

@@ -66,6 +66,7 @@ var widerCauses = map[string]string{
 	"account-missing":              "credentials",
 	"certificate-ended":            "unreachable",
 	"certificate-revoked":          "unreachable",
+	"expired":                      "difference-accepted",
 	"manifest-refused":             "registry-refuses",
 	"policy-faulty":                "refused-by-catalog",
 	"registry-certificate-expired": "registry-certificate",

@@ -21,7 +21,11 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		return ok(name, "until all members of the group are upgraded, "+tags)
 	}
 	err := d.Registry.TryPrivateHolds(ctx)
+	var refusal *registry.Error
 	switch {
+	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
+		// Before Harbor 2.8 no account may. Otherwise the check of rights asks for it.
+		return ok(name, "the account may not see whether the project of "+repo+" is private"+meaning)
 	case errors.Is(err, local.ErrPublic):
 		return Warn(name, "the project of "+repo+" is public"+meaning, "make the project "+
 			d.Explainer.ProjectHere(registry.HeldRepository)+" private")

@@ -317,7 +317,7 @@ func setReported(
 		setPending(h, p)
 	}
 	h.State, h.Reason, h.Since, h.Digest = s.GetState(), s.GetReason(), s.GetSince(), s.GetDigest()
-	if c := s.GetTrouble().GetCause(); c == causes.CauseNoPlatform || c == causes.CauseExpired || c == causes.CauseForeign {
+	if c := causes.Exact(s.GetTrouble()); c == causes.CauseNoPlatform || c == causes.CauseExpired || c == causes.CauseForeign {
 		h.Trouble = s.GetTrouble()
 	}
 	if overview.IsSilent(sh) {
