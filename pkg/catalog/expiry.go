@@ -111,8 +111,11 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 	return slices.ContainsFunc(members, lapsed) && !slices.ContainsFunc(members, has) && !x.Lasts(rec)
 }
 
-// MayLeave reports whether a record has expired, and neither a pin nor a live release has its image.
+// MayLeave reports whether a record has expired, and neither a pin nor a live release has or needs its image.
 func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
+	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needs(rec.Repository, signed) {
+		return false
+	}
 	return Expired(rec) &&
 		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needs(rec.Repository, t.Descriptor.GetDigest()) })
 }

@@ -167,3 +167,32 @@ func TestNewest_ExpiredImagesAreNotCounted(t *testing.T) {
 		}
 	}
 }
+
+// Headquarters retains fewer images than a site keeps. The site still has no more than its number.
+func TestNewest_ExpiredImagesDoNotPileUp(t *testing.T) {
+	r := newRetained(t)
+	var refs []Ref
+	for n := range 5 {
+		refs = append(refs, r.push(Ref{"app/web", fmt.Sprint(n)}, n))
+	}
+	for _, ref := range refs[:4] {
+		r.note(ref, true)
+	}
+	r.expireAll(false)
+	kept := r.Snapshot().Newest(3).Under(&catalogv1.KeepRule{})
+	for n, ref := range refs {
+		if want := n >= 2; kept.Has(ref) != want {
+			t.Errorf("%s is kept: %t", ref, !want)
+		}
+	}
+}
+
+// A group below LifecycleLevel counts pins as tags, and orders by pushed_at.
+func TestNewest_PinDisplacesNoReleaseInAnOlderGroup(t *testing.T) {
+	r := newRetained(t)
+	release := r.push(Ref{"app/web", "2"}, 2)
+	r.push(PinRef("app/web", numbered(1)), 1)
+	if !r.Snapshot().Newest(1).Has(release) {
+		t.Error("the pin has displaced the release")
+	}
+}

@@ -69,17 +69,20 @@ func (n *Newest) notKept(repo string) map[string]bool {
 // keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the
 // last image that is kept, or nil if there is room for more.
 func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (last *catalogv1.Record) {
-	kept := map[string]bool{}
+	kept, seen := map[string]bool{}, map[string]bool{} // seen has the first images, expired ones too
 	for _, rec := range records {
 		image := ShownBy(rec, n.group)
 		if image == "" {
 			image = knownDigests(rec)[0] // that of the top release
 		}
+		if len(seen) < int(n.keep) {
+			seen[image] = true
+		}
 		switch {
 		case kept[image]:
-		case last != nil:
+		case last != nil, Expired(rec) && !seen[image]:
 			out[rec.Tag] = true
-		case Expired(rec): // it is not counted, since a site may lack it
+		case Expired(rec): // it takes no place of a live image, since a site may lack it
 		default:
 			if kept[image] = true; len(kept) == int(n.keep) {
 				last = rec

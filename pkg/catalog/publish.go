@@ -170,6 +170,10 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	}
 	rec.PushedAt, rec.Lifecycle = proto.CloneOf(p.PushedAt), nil
 	e.order(rec, cmp.Or(p.OrderedAt, p.PushedAt, e.now()))
+	if e.m.level >= LifecycleLevel && PinnedDigest(ref.Tag) != "" {
+		// An older group counts a pin for subscribe.keep. As the oldest tag, it displaces no release there.
+		rec.PushedAt = &timestamppb.Timestamp{}
+	}
 	if !staged {
 		e.settleAll(rec)
 		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)

@@ -78,6 +78,12 @@ func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor st
 		e.records[ref] = newTombstone(ref, proto.CloneOf(u.Target))
 	case m.active(held) != nil:
 		return nil, underRollout(ref, m.active(held))
+	case len(Content(held)) > 1:
+		return nil, refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
+			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
+	case Tombstone(held) && len(held.History) > 0 && m.stages(ref):
+		return nil, refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
+			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	}
 	rec := e.record(ref)
 	images := e.purge(rec)

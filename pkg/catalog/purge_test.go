@@ -59,3 +59,20 @@ func TestPurge_WaitsForOtherRecords(t *testing.T) {
 		t.Error("the image stays without a record")
 	}
 }
+
+// A staged tag has one image at headquarters and another at the sites. Only a person knows which has leaked.
+func TestPurge_RefusesSeveralImages(t *testing.T) {
+	r := newRetained(t)
+	ref := r.push(Ref{"app/web", "stable"}, 1)
+	r.policies = []*catalogv1.Policy{{Name: "p", Repositories: []string{"app/**"}, Delivery: DeliveryStaged}}
+	r.push(ref, 2)
+	if err := r.do(r.purgeOf(ref)); !errors.Is(err, ErrInvalid) {
+		t.Errorf("while it is live: %v", err)
+	}
+	deletion := r.purgeOf(ref)
+	deletion.GetUnpublish().Purge = false
+	r.must(deletion)
+	if err := r.do(r.purgeOf(ref)); !errors.Is(err, ErrInvalid) {
+		t.Errorf("after its deletion: %v", err)
+	}
+}

@@ -80,6 +80,9 @@ func (k *Keeper) gather(f *facts, ours string) {
 		current := k.Desired.Current(snap, f.ref.Repository)
 		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.rec.GetTarget().GetDigest())
 		f.Newest, f.Only, f.Live = image == current.Newest, current.Only, current.Live[image]
+		if pin, _ := snap.Get(catalog.PinRef(f.ref.Repository, catalog.SignedDigest(f.ref.Tag))); catalog.IsPin(pin) {
+			f.Live = true // a pin keeps its signatures
+		}
 	}
 	if f.Shadow && f.rec != nil && ours == "" {
 		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
