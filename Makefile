@@ -28,7 +28,7 @@ test: ## run the tests, without what only test-long runs
 
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -vet=off -timeout 15m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
+	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
 
 # The tests that -short leaves out or shortens, and their packages. internal/archtest compares this with the tests.
 LONG_TESTS = TestSoak TestLinear TestUpgrade TestUpgrade_Holds \

@@ -23,7 +23,13 @@ type Unpublish struct {
 	Sites     *[]Site    `json:"sites,omitempty"` // with --wait; "delivered" means that the tag is deleted there
 	// AsOf is the time of Sites.
 	AsOf *time.Time `json:"asOf,omitempty"`
-	// Purged are the digests of the images, with --purge. KeptBy are the other refs of the repository that have one of
+	// PurgedImages is set with --purge.
+	*PurgedImages
+}
+
+// PurgedImages is what a purge adds to Unpublish.
+type PurgedImages struct {
+	// Purged are the digests of the images. KeptBy are the other refs of the repository that have one of
 	// them, which is then not removed. Elsewhere are such refs of other repositories.
 	Purged    []string `json:"purged,omitempty"`
 	KeptBy    []string `json:"keptBy,omitempty"`
@@ -41,7 +47,7 @@ func UnpublishOf(r *adminv1.UnpublishResponse) Unpublish {
 
 // Text returns what was deleted, and until when it can be restored.
 func (u Unpublish) Text(s Style) string {
-	if len(u.Purged) > 0 {
+	if u.PurgedImages != nil {
 		return u.purgeText(s)
 	}
 	ref := s.paint(bold, Clean(u.Ref))

@@ -30,7 +30,7 @@ const maxSameImage = 10
 // PurgeOf converts a response.
 func PurgeOf(r *adminv1.PurgeResponse) Unpublish {
 	u := UnpublishOf(r.GetDeletion())
-	u.Purged, u.KeptBy, u.Elsewhere = r.GetPurged(), r.GetKeptBy(), r.GetElsewhere()
+	u.PurgedImages = &PurgedImages{Purged: r.GetPurged(), KeptBy: r.GetKeptBy(), Elsewhere: r.GetElsewhere()}
 	return u
 }
 
