@@ -74,7 +74,9 @@ func testMarkerInHarbor(t *testing.T) {
 		s.RemoveBlob(registry.MarkerRepository, blob)
 	}
 	s.SetTag("team0/app0", "v0", backup)
-	s.sweep(t, false)
+	if _, err := s.agent.history.CheckMarker(t.Context()); err != nil { // the agent then sweeps by itself
+		t.Fatal(err)
+	}
 	until(t, "the newest image is put back", func() bool { return s.Tag("team0/app0", "v0") == newest })
 	if losses := s.agent.history.DistrustNow().Losses; losses != 1 || s.published("team0/app0", "v0") != newest {
 		t.Errorf("after a restore: %d losses, and the catalog has %s", losses, s.published("team0/app0", "v0"))

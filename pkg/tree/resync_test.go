@@ -82,7 +82,9 @@ func TestResync_Resumes(t *testing.T) {
 
 	gd[0].cfg.Settings = subscribe("base/**", "more/**")
 	id := ""
-	for _, since := range []uint64{1200, 700, 200} {
+	next := uint64(1200) // the size of a part depends on that of the records
+	for range 3 {
+		since := next
 		gd[0].fails = func(n *tree.Node) bool {
 			p := n.Catalog().Progress()
 			return p != nil && p.Since <= since
@@ -96,7 +98,7 @@ func TestResync_Resumes(t *testing.T) {
 		if id != "" && id != now {
 			t.Errorf("at %d another resync began", since)
 		}
-		id = now
+		id, next = now, gd[0].node.Catalog().Progress().GetSince()-1
 		gd[0].kill()
 	}
 	gd[0].fails = nil
