@@ -131,7 +131,8 @@ func TestPins_Life(t *testing.T) {
 		a.quiet("team/app:1", newer)
 		running := "p.example:5000/mirror/app@" + part.Manifest.Digest
 		b.pinIDs(10*time.Minute, map[string]string{running: "pinned", "hq.example/" + ref: "unchanged", bare: "skipped",
-			"registry.k8s.io/pause@" + bare: "skipped", "docker.io/team/app@" + bare: "skipped", "team/app:1": "failed"})
+			"registry.k8s.io/pause@" + bare: "skipped", "docker.io/team/app@" + bare: "skipped", "team/app:1": "failed",
+			strings.TrimPrefix(bare, "sha256:"): "skipped"})
 		a.quiet("team/app@"+index, index)
 		time.Sleep(time.Minute)
 		a.pinIDs(10*time.Minute, map[string]string{running: "unchanged"})
@@ -152,6 +153,10 @@ func TestPins_Life(t *testing.T) {
 		}
 		a.quiet("team/app:1", newer)
 		a.hasPins(bare)
+
+		official := a.push("library/nginx:1", image(100, 1))
+		a.quiet("library/nginx:1", official)
+		a.pinIDs(time.Minute, map[string]string{"nginx@" + official: "pinned", "quay.io/nginx@" + official: "skipped"})
 	})
 }
 

@@ -95,12 +95,16 @@ func (r *Request) names(ctx context.Context, groups []*adminv1.TreeGroup) map[st
 func (r *Request) pinID(ctx context.Context, id string, names map[string][]*repository) *adminv1.PublishResponse {
 	name := pasted.Parse(id)
 	switch {
-	case !registry.ValidDigest(name.Digest):
+	case registry.ValidDigest(id), registry.ValidDigest("sha256:" + id): // CRI-O leaves out the algorithm
+		return &adminv1.PublishResponse{Outcome: Skipped,
+			Message: "it is the node's own ID of an image; to pin that image, write REPOSITORY@sha256:…"}
+	case !registry.ValidDigest(name.Digest) || name.Repository == "":
 		return &adminv1.PublishResponse{Outcome: Failed, Message: "it is not an image ID; write REPOSITORY@sha256:…"}
-	case name.Repository == "":
-		return &adminv1.PublishResponse{Outcome: Skipped, Message: "it names no repository, so it was not pulled from a registry"}
 	}
 	known := slices.Concat(names[name.Whole()], names[name.Repository])
+	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
+		known = append(known, names["library/"+name.Repository]...)
+	}
 	for _, repo := range known {
 		pin := catalog.PinRef(repo.name, name.Digest)
 		if rec, _ := r.Node.Catalog().Get(pin); !catalog.IsPin(rec) {
