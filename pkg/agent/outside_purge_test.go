@@ -121,6 +121,12 @@ func TestPurge_Obstacles(t *testing.T) {
 			t.Fatalf("purged %v", r)
 		}
 		hq.where("app/web:1", "gd", purgeIs(view.PurgeKept))
+		stillThere := func(reason string) {
+			t.Helper()
+			why, err := ask[view.Why](hq, "why?ref=app/web:1&site=gd")
+			must(t, errors.Join(err, says(why.Answer, "still at gd", reason)))
+		}
+		stillThere("another tag or a pin has it")
 		gd.shows("app/web:latest", leaked)
 		w, err := ask[view.Where](hq, "where?ref=app/web:1")
 		must(t, errors.Join(err, says(strings.Join(w.Notes, "\n"), "NOT removed", "fanoutctl unpublish app/web:latest --purge")))
@@ -129,6 +135,7 @@ func TestPurge_Obstacles(t *testing.T) {
 		hq.quiet("app/web:latest", hq.push("app/web:latest", image(1000, 1)))
 		hq.lacks("app/web", leaked)
 		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web:mine"))
+		stillThere("app/web:mine")
 		hq.treeSays("gd", "degraded", "a purged image is still here")
 
 		must(t, gd.registry.DeleteTag(t.Context(), "app/web", "mine"))

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -57,6 +58,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		return w.Overview.Refused(site)
 	}
 	w.compareShown(resp, raw)
+	w.addPurge(v.last(), raw)
 	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h.GetCloned() && last.GetState() != "witness" &&
 		last.GetState() != "unsubscribed" { // whichever agent has answered
 		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
@@ -73,6 +75,22 @@ func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
 	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
 		last.GetState() == "delivered" && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
 		w.showsOther(last)
+	}
+}
+
+// addPurge corrects the hop of a site that has deleted the tag of a purge, but still has the image.
+func (w *Why) addPurge(h *adminv1.WhyHop, raw *catalogv1.Record) {
+	if !catalog.IsPurge(raw) || h.GetState() != "delivered" {
+		return
+	}
+	ref := catalog.RefOf(raw)
+	health := w.Node.Health(ref)
+	site := overview.FindSite(health, h.GetSite())
+	if site == nil {
+		return
+	}
+	if s := w.Overview.SiteRef(health, site, ref, raw); s.GetPurge() != "" && s.GetState() != "delivered" {
+		h.State, h.Reason, h.Trouble = s.GetState(), s.GetReason(), cmp.Or(s.GetTrouble(), causes.New("", s.GetReason(), ""))
 	}
 }
 
