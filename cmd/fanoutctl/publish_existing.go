@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/internal/tagorder"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -71,7 +71,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun, wa
 func lowestVersionFirst(a, b string) int {
 	repoA, tagA, _ := strings.Cut(a, ":")
 	repoB, tagB, _ := strings.Cut(b, ":")
-	return cmp.Or(strings.Compare(repoA, repoB), catalog.CompareVersions(tagA, tagB))
+	return cmp.Or(strings.Compare(repoA, repoB), tagorder.Compare(tagA, tagB))
 }
 
 // listExisting returns the refs. If the list may be incomplete, message has the reason.

@@ -34,13 +34,8 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 		if wait && len(doc.KeptBy) == 0 {
 			err = a.awaitPurge(ctx, c, ref, &doc)
 		}
-		if err := a.print(doc); err != nil {
+		if err := a.printDeletion(doc); err != nil {
 			return err
-		}
-		if a.flags.output == "table" && doc.Sites != nil && missing(*doc.Sites) > 0 {
-			if _, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil)); err != nil {
-				return err
-			}
 		}
 		return purgeVerdict(doc, err)
 	})

@@ -128,16 +128,20 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			sites, asOf := view.SitesOf(last.GetSites()), last.GetAsOf().AsTime().Truncate(time.Second)
 			doc.Sites, doc.AsOf = &sites, &asOf
 		}
-		if err := a.print(doc); err != nil {
+		if err := a.printDeletion(doc); err != nil {
 			return err
-		}
-		if a.flags.output == "table" && doc.Sites != nil && missing(*doc.Sites) > 0 {
-			if _, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil)); err != nil {
-				return err
-			}
 		}
 		return goneVerdict(ref, r, last, err)
 	})
+}
+
+// printDeletion prints the result of a deletion or a purge. A table also lists the sites, unless all are done.
+func (a *app) printDeletion(doc view.Unpublish) error {
+	err := a.print(doc)
+	if err == nil && a.flags.output == "table" && doc.Sites != nil && missing(*doc.Sites) > 0 {
+		_, err = fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil))
+	}
+	return err
 }
 
 // confirmUnpublish asks before a tag disappears where people use it. If no site shows it, there is nothing to ask.

@@ -14,6 +14,7 @@ func TestPhrases(t *testing.T) {
 		{phrase.Count(1, "push", "pushes"), "1 push"},
 		{phrase.Count(2, "push", "pushes"), "2 pushes"},
 		{phrase.Count(uint64(math.MaxUint64), "ref"), "18446744073709551615 refs"},
+		{phrase.Count(uint64(1), "ref"), "1 ref"},
 		{phrase.Bytes(3 << 29), "1.5 GiB"},
 		{phrase.Bytes(-1), "0 B"},
 		{phrase.List(nil, 2), ""},

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/tagorder"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -20,11 +21,15 @@ func CompareAge(a, b *catalogv1.Record) int {
 	if c := OrderedAt(b).Compare(OrderedAt(a)); c != 0 {
 		return c
 	}
-	x, y := a.GetLifecycle().GetOrderedAt() != nil, b.GetLifecycle().GetOrderedAt() != nil
-	if x && y {
-		return cmp.Or(CompareVersions(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
+	switch x, y := a.GetLifecycle().GetOrderedAt() != nil, b.GetLifecycle().GetOrderedAt() != nil; {
+	case x && y:
+		return cmp.Or(tagorder.Compare(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
+	case x:
+		return -1
+	case y:
+		return 1
 	}
-	return cmp.Or(compareBools(y, x), cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
+	return cmp.Or(cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
 }
 
 // OrderedAt returns the time that gives a record its place among the releases of its repository. Before feature
@@ -56,65 +61,6 @@ func (e *edit) orderPromotion(rec *catalogv1.Record, it *catalogv1.RolloutItem) 
 	if !has && (it.SourceRepository != it.Repository || it.SourceTag != it.Tag) {
 		e.order(rec, e.now())
 	}
-}
-
-// CompareVersions orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are no version
-// are equal and below all versions, except that "latest" is above them.
-func CompareVersions(a, b string) int {
-	x, xSuffix := splitVersion(a)
-	y, ySuffix := splitVersion(b)
-	return cmp.Or(compareBools(a == "latest", b == "latest"), compareNatural(x, y),
-		compareBools(xSuffix == "", ySuffix == ""), compareNatural(xSuffix, ySuffix))
-}
-
-// splitVersion returns the numbers and the suffix of a tag such as 1.2, v1.2.3-rc1 or build-17. Both are empty for other
-// tags, such as main or sha-3fa9c1e.
-func splitVersion(tag string) (numbers, suffix string) {
-	start := strings.IndexFunc(tag, isDigit)
-	if start < 0 {
-		return "", ""
-	}
-	prefix := strings.TrimSuffix(tag[:start], "v")
-	suffix = strings.TrimLeftFunc(tag[start:], func(r rune) bool { return isDigit(r) || r == '.' })
-	numbers = tag[start : len(tag)-len(suffix)]
-	separates := func(c byte) bool { return c == '-' || c == '_' || c == '.' }
-	if prefix != "" && !separates(prefix[len(prefix)-1]) ||
-		suffix != "" && !separates(suffix[0]) && !strings.Contains(numbers, ".") {
-		return "", ""
-	}
-	return numbers, suffix
-}
-
-// compareNatural compares texts in which a run of digits counts as one number, of any length.
-func compareNatural(a, b string) int {
-	for a != "" && b != "" {
-		restA, restB := strings.TrimLeftFunc(a, isDigit), strings.TrimLeftFunc(b, isDigit)
-		c := 0
-		if len(restA) == len(a) || len(restB) == len(b) {
-			c, restA, restB = cmp.Compare(a[0], b[0]), a[1:], b[1:]
-		} else {
-			x, y := strings.TrimLeft(a[:len(a)-len(restA)], "0"), strings.TrimLeft(b[:len(b)-len(restB)], "0")
-			c = cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
-		}
-		if c != 0 {
-			return c
-		}
-		a, b = restA, restB
-	}
-	return cmp.Compare(len(a), len(b))
-}
-
-func isDigit(r rune) bool { return '0' <= r && r <= '9' }
-
-// compareBools orders false before true.
-func compareBools(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return 1
-	}
-	return -1
 }
 
 // IsRelease reports whether a tag has a place in the order of releases. Signatures and pins have none.

@@ -99,12 +99,12 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 
 // isNewest reports whether a record is an image, and its repository has no newer one that is live.
 func (m *Machine) isNewest(rec *catalogv1.Record) bool {
-	for other := range (&Snapshot{state: m.state}).Repository(rec.Repository) {
-		if isImage(other) && !Tombstone(other) && !Optional(other) && CompareAge(other, rec) < 0 {
+	for other := range (&Snapshot{state: m.state}).Releases(rec.Repository) {
+		if !Optional(other) && CompareAge(other, rec) < 0 {
 			return false
 		}
 	}
-	return isImage(rec)
+	return IsRelease(rec.Tag)
 }
 
 // notedAhead reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,

@@ -76,7 +76,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			for _, t := range Content(rec) {
 				live[t.Descriptor.GetDigest()] = true
 			}
-		} else if isImage(rec) && !Tombstone(rec) && !Optional(rec) {
+		} else if IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec) {
 			settled = append(settled, rec)
 		}
 	}
@@ -90,11 +90,6 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	}
 	x.released[repo] = live
 	return live
-}
-
-// isImage reports whether a record is neither a signature nor a pin.
-func isImage(rec *catalogv1.Record) bool {
-	return SignedDigest(rec.Tag) == "" && PinnedDigest(rec.Tag) == ""
 }
 
 // Due reports whether a record expires now. Members that share a storage count as one registry.

@@ -27,12 +27,6 @@ func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 	return n
 }
 
-// Selects reports whether the filter of tags lets a ref into the set. It may still be too old.
-func (n *Newest) Selects(ref Ref) bool {
-	selects := tagfilter.For(n.rule.GetTags(), ref.Repository)
-	return selects == nil || SignedDigest(ref.Tag) != "" || PinnedDigest(ref.Tag) != "" || selects(ref.Tag)
-}
-
 // notKept returns the tags of a repository that are not in a set with a rule.
 func (n *Newest) notKept(repo string) map[string]bool {
 	out := map[string]bool{}
@@ -41,9 +35,8 @@ func (n *Newest) notKept(repo string) map[string]bool {
 		return out
 	}
 	var shown, ahead []*catalogv1.Record
-	for rec := range n.snap.Repository(repo) {
+	for rec := range n.snap.Releases(repo) {
 		switch {
-		case Tombstone(rec), SignedDigest(rec.Tag) != "", PinnedDigest(rec.Tag) != "":
 		case selects != nil && !selects(rec.Tag):
 			out[rec.Tag] = true
 		case n.keep == 0, rec.Revision > n.snap.position.Revision:

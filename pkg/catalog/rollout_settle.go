@@ -12,7 +12,7 @@ import (
 
 // SettleAfter is how long after its end a rollout can be rolled back, unless its refs change before, or
 // the settings have another time: see Snapshot.HoldTime.
-const SettleAfter = 7 * 24 * time.Hour
+const SettleAfter = DefaultHoldTime
 
 // maxUnder is how many layers below a new one can still be rolled back.
 const maxUnder = 2

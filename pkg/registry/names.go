@@ -94,10 +94,8 @@ func IsCosignTag(tag string) (digest string, ok bool) { return oci.IsCosignTag(t
 const (
 	MarkerRepository  = "fanout/marker"
 	ScratchRepository = "fanout/doctor"
+	HeldRepository    = "fanout/held"
 )
-
-// HeldRepository is fanout's own repository for held content. Only agents read it.
-const HeldRepository = "fanout/held"
 
 // HoldPrefix is the prefix of every hold tag.
 const HoldPrefix = oci.HoldPrefix

@@ -92,26 +92,24 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		reason = fmt.Sprintf("no report yet since %s became root of %s %s ago; agents that run report "+
 			"within seconds", n.cfg.Site, n.cfg.Group, time.Since(l.began).Round(time.Second))
 	}
-	add := func(
-		group string, labels map[string]string, demand *catalogv1.Scope, members []*catalogv1.GroupSite,
-		keep uint32, rule *catalogv1.KeepRule,
-	) {
-		if !groups[group] {
-			v.Groups = append(v.Groups, &treev1.GroupHealth{
-				Group: group, State: health.Unknown, Reason: reason, Lost: group != n.cfg.Group, Labels: labels,
-				Demand: demand, Sites: members, Keep: keep, KeepRule: rule})
+	add := func(g *catalogv1.Group) {
+		if !groups[g.Path] {
+			h := health.OfGroup(g)
+			h.State, h.Reason, h.Lost = health.Unknown, reason, g.Path != n.cfg.Group
+			v.Groups = append(v.Groups, h)
 		}
-		for _, m := range members {
+		for _, m := range g.Sites {
 			if !sites[m.Site] {
 				v.Sites = append(v.Sites, &treev1.SiteHealth{
-					Site: m.Site, Group: group, State: health.Unknown, Reason: reason,
+					Site: m.Site, Group: g.Path, State: health.Unknown, Reason: reason,
 					RegistryType: m.RegistryType})
 			}
 		}
 	}
-	add(n.cfg.Group, snap.Settings().GetLabels(), nil, n.groupSites(snap), snap.Keep(), snap.KeepRule())
+	add(&catalogv1.Group{Path: n.cfg.Group, Labels: snap.Settings().GetLabels(), Sites: n.groupSites(snap),
+		Keep: snap.Keep(), KeepRule: snap.KeepRule()})
 	for g := range snap.Groups() {
-		add(g.Path, g.Labels, g.Demand, g.Sites, g.Keep, g.KeepRule)
+		add(g)
 	}
 	v.sort()
 	return v

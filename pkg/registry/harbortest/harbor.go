@@ -22,7 +22,6 @@ package harbortest
 import (
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"path"
@@ -134,31 +133,6 @@ type Project struct {
 	Metadata map[string]string
 }
 
-// Fault replaces a response.
-type Fault struct {
-	// Match selects the requests; nil: all. It may call methods of the Harbor.
-	Match func(*http.Request) bool
-	// Times is how often the fault occurs; 0: until it is removed.
-	Times int
-	// Status, Code, Message and RetryAfter of the response.
-	Status              int
-	Code, Message       string
-	RetryAfter          string
-	ContentType, Body   string
-	Location, Challenge string
-	// Hang sends no response until the client or Close ends the request.
-	Hang bool
-	// CutAfter processes the request with this many bytes of its body, and then breaks the connection.
-	CutAfter int64
-	// CutAnswer processes the request, and breaks the connection instead of sending the response.
-	CutAnswer bool
-}
-
-type fault struct {
-	Fault
-	left int
-}
-
 // Request is a received request.
 type Request struct {
 	Method, Path, Query, UserAgent, Authorization string
@@ -198,30 +172,6 @@ type Harbor struct {
 	replication replication
 	lastRepo    int // the ID of the newest repository
 	lastUpdate  time.Time
-}
-
-type repository struct {
-	id        int
-	updated   time.Time
-	pushed    bool // a manifest was uploaded; before that Harbor does not list the repository
-	blobs     map[string][]byte
-	manifests map[string]manifest
-	tags      map[string]string
-	pushTimes map[string]time.Time // by tag
-	labels    map[string][]string  // by digest
-}
-
-// putTag moves a tag. Putting the digest that it shows does not renew its push time.
-func (r *repository) putTag(tag, digest string) {
-	if r.tags[tag] != digest {
-		r.tags[tag], r.pushTimes[tag] = digest, time.Now()
-	}
-}
-
-type manifest struct {
-	mediaType string
-	content   []byte
-	pushed    time.Time
 }
 
 // New returns an empty Harbor. The caller must close it.
@@ -316,31 +266,6 @@ func (h *Harbor) HasProject(name string) bool {
 	return h.projects[name] != nil
 }
 
-// AddFault activates a fault, until remove is called.
-func (h *Harbor) AddFault(f Fault) (remove func()) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	entry := &fault{Fault: f, left: f.Times}
-	h.faults = append(h.faults, entry)
-	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		for i, other := range h.faults {
-			if other == entry {
-				h.faults = append(h.faults[:i:i], h.faults[i+1:]...)
-				return
-			}
-		}
-	}
-}
-
-// On matches requests by method and a part of the path. Empty strings match everything.
-func On(method, pathPart string) func(*http.Request) bool {
-	return func(r *http.Request) bool {
-		return (method == "" || r.Method == method) && strings.Contains(r.URL.Path, pathPart)
-	}
-}
-
 // Requests returns the requests since the last call.
 func (h *Harbor) Requests() []Request {
 	h.mu.Lock()
@@ -370,99 +295,6 @@ func (h *Harbor) Sessions() int {
 	return len(h.uploads)
 }
 
-// Tag returns the digest of a tag, or "" if it doesn't exist.
-func (h *Harbor) Tag(repo, tag string) string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if r := h.repos[repo]; r != nil {
-		return r.tags[tag]
-	}
-	return ""
-}
-
-// Tags returns the digests of all tags, by REPOSITORY:TAG.
-func (h *Harbor) Tags() map[string]string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	tags := map[string]string{}
-	for name, r := range h.repos {
-		for tag, digest := range r.tags {
-			tags[name+":"+tag] = digest
-		}
-	}
-	return tags
-}
-
-// RemoveRepositories removes all content and all uploads. Projects and accounts stay.
-func (h *Harbor) RemoveRepositories() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	clear(h.repos)
-	clear(h.uploads)
-}
-
-// Content returns the bytes of a manifest or blob.
-func (h *Harbor) Content(repo, digest string) ([]byte, bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	r := h.repos[repo]
-	if r == nil {
-		return nil, false
-	}
-	if m, ok := r.manifests[digest]; ok {
-		return m.content, true
-	}
-	b, ok := r.blobs[digest]
-	return b, ok
-}
-
-// PutManifest puts a manifest under a tag without a request, like another client whose webhook is lost. It
-// returns the digest.
-func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	r, digest := h.repo(repo), digestOf(content)
-	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content}
-	if tag != "" {
-		r.putTag(tag, digest)
-	}
-	h.touch(repo)
-	return digest
-}
-
-// SetTag moves a tag without a request, like another client. An empty digest deletes it.
-func (h *Harbor) SetTag(repo, tag, digest string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.repo(repo).tags[tag] = digest; digest == "" {
-		delete(h.repo(repo).tags, tag)
-	}
-	h.touch(repo)
-}
-
-// RemoveManifest removes a manifest and its tags.
-func (h *Harbor) RemoveManifest(repo, digest string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	r := h.repo(repo)
-	delete(r.manifests, digest)
-	for tag, d := range r.tags {
-		if d == digest {
-			delete(r.tags, tag)
-		}
-	}
-	h.touch(repo)
-}
-
-// RemoveBlob removes a blob that may still be needed, like a faulty garbage collection.
-func (h *Harbor) RemoveBlob(repo, digest string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if r := h.repos[repo]; r != nil {
-		delete(r.blobs, digest)
-	}
-}
-
 // ServeHTTP implements http.Handler.
 func (h *Harbor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f := h.note(r)
@@ -474,39 +306,9 @@ func (h *Harbor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if f == nil {
 		h.route(w, r)
-		return
+	} else {
+		h.serveFault(w, r, f)
 	}
-	switch {
-	case f.Hang:
-		select {
-		case <-r.Context().Done():
-		case <-h.done:
-		}
-		panic(http.ErrAbortHandler)
-	case f.CutAfter > 0:
-		r.Body = io.NopCloser(&cutReader{r: r.Body, left: f.CutAfter})
-		h.route(discard{}, r)
-		panic(http.ErrAbortHandler)
-	case f.CutAnswer:
-		h.route(discard{}, r)
-		panic(http.ErrAbortHandler)
-	}
-	if f.RetryAfter != "" {
-		w.Header().Set("Retry-After", f.RetryAfter)
-	}
-	if f.Location != "" {
-		w.Header().Set("Location", f.Location)
-	}
-	if f.Challenge != "" {
-		w.Header().Set("WWW-Authenticate", f.Challenge)
-	}
-	if f.Body != "" {
-		w.Header().Set("Content-Type", f.ContentType)
-		w.WriteHeader(f.Status)
-		_, _ = io.WriteString(w, f.Body)
-		return
-	}
-	fail(w, f.Status, f.Code, f.Message)
 }
 
 // note records the request and returns the fault that applies to it.
@@ -519,28 +321,6 @@ func (h *Harbor) note(r *http.Request) *fault {
 		Length:        r.ContentLength, Header: r.Header.Clone(),
 	})
 	return h.strike(r)
-}
-
-// strike returns the fault for a request. Match is called without the lock, so it may change the knobs.
-func (h *Harbor) strike(r *http.Request) *fault {
-	for _, f := range append([]*fault(nil), h.faults...) {
-		if f.Match != nil {
-			h.mu.Unlock()
-			matches := f.Match(r)
-			h.mu.Lock()
-			if !matches {
-				continue
-			}
-		}
-		if f.Times > 0 {
-			if f.left == 0 {
-				continue
-			}
-			f.left--
-		}
-		return f
-	}
-	return nil
 }
 
 func (h *Harbor) violation(r *http.Request) {
@@ -585,29 +365,6 @@ func (p *Project) immutable(repo, tag string) bool {
 	}
 	return false
 }
-
-type cutReader struct {
-	r    io.Reader
-	left int64
-}
-
-func (c *cutReader) Read(p []byte) (int, error) {
-	if c.left == 0 {
-		return 0, io.ErrUnexpectedEOF
-	}
-	if int64(len(p)) > c.left {
-		p = p[:c.left]
-	}
-	n, err := c.r.Read(p)
-	c.left -= int64(n)
-	return n, err
-}
-
-type discard struct{}
-
-func (discard) Header() http.Header         { return http.Header{} }
-func (discard) Write(p []byte) (int, error) { return len(p), nil }
-func (discard) WriteHeader(int)             {}
 
 // grant lists the rights of a token.
 type grant struct {

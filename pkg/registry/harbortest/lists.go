@@ -109,14 +109,11 @@ func (h *Harbor) listArtifacts(w http.ResponseWriter, r *http.Request, parts []s
 func (r *repository) withoutTag() []map[string]string {
 	hidden := slices.Collect(maps.Values(r.tags))
 	for digest, m := range r.manifests {
-		var parsed struct {
-			Manifests []struct{ Digest string }
-			Subject   *struct{}
-		}
-		if json.Unmarshal(m.content, &parsed) == nil && parsed.Subject != nil {
+		var p parsed
+		if json.Unmarshal(m.content, &p) == nil && p.Subject != nil {
 			hidden = append(hidden, digest)
 		}
-		for _, part := range parsed.Manifests {
+		for _, part := range p.Manifests {
 			hidden = append(hidden, part.Digest)
 		}
 	}

@@ -50,7 +50,6 @@ func (r *review) checkTags() {
 		if !r.rule.Repository(ref.Repository) {
 			continue
 		}
-		follows := catalog.SignedDigest(ref.Tag) != "" || catalog.PinnedDigest(ref.Tag) != ""
 		sends := r.rule.Tag(ref.Tag)
 		atSource := !slices.ContainsFunc(sources, func(g view.Group) bool {
 			selects := filterAt(g, ref.Repository)
@@ -61,7 +60,7 @@ func (r *review) checkTags() {
 			switch selects := filterAt(g, ref.Repository); {
 			case selects == nil:
 				extra = extra || !sends
-			case follows:
+			case !catalog.IsRelease(ref.Tag): // it follows its image
 			case selects(ref.Tag):
 				extra = extra || !slices.ContainsFunc(r.rules, func(x rule) bool {
 					return x.reaches(g) && x.Repository(ref.Repository) && x.Tag(ref.Tag)

@@ -10,11 +10,11 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -51,7 +51,7 @@ func (s *Server) setAccess(
 		if now := s.Parts.Node.Catalog().Access(); faults.GrantsOnly(next) != nil && !access.Open(now) {
 			return nil, status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
 				"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
-				"shows, or use --force", words.Count(len(now.GetBindings()), "binding"))
+				"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
 		}
 		person := access.Person{Name: actor}
 		if c, ok := guard.From(ctx); ok {
@@ -73,7 +73,7 @@ func (s *Server) setAccess(
 			return nil, changeStatus(err)
 		default:
 			s.Parts.Events.Normal("AccessSet", "", fmt.Sprintf("%s and %s, by %s",
-				words.Count(len(next.GetBindings()), "binding"), words.Count(len(next.GetGrants()), "grant"), actor))
+				phrase.Count(len(next.GetBindings()), "binding"), phrase.Count(len(next.GetGrants()), "grant"), actor))
 		}
 		return &adminv1.SetAccessResponse{Access: s.Parts.Node.Catalog().Access()}, nil
 	}

@@ -12,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -116,8 +117,8 @@ func (s *Server) RestoreCatalog(
 	from := saved.Position()
 	s.Parts.Events.Normal("CatalogRestored", "",
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
-			actor, words.Count(saved.Len(), "record"), words.Count(len(saved.Policies()), "policy", "policies"),
-			words.Count(len(saved.Rollouts()), "rollout"),
+			actor, phrase.Count(saved.Len(), "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
+			phrase.Count(len(saved.Rollouts()), "rollout"),
 			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
 		Revision: at.GetRevision(), Records: uint64(saved.Len())})

@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -91,7 +92,7 @@ func (s *Server) forgetGroup(
 	}
 	s.Parts.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
 	s.Parts.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
-		", "), words.Count(len(resp.GetSites()), "site"), actor))
+		", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
 }
 

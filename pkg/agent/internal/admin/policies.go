@@ -11,9 +11,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -53,7 +53,7 @@ func (s *Server) setPolicies(
 		if err != nil {
 			return nil, changeStatus(err)
 		}
-		s.Parts.Events.Normal("PoliciesSet", "", words.Count(len(set.GetPolicies()), "policy",
+		s.Parts.Events.Normal("PoliciesSet", "", phrase.Count(len(set.GetPolicies()), "policy",
 			"policies")+", by "+actor)
 		return &adminv1.SetPoliciesResponse{Policies: s.Parts.Node.Catalog().Policies()}, nil
 	}

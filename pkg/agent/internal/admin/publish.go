@@ -17,6 +17,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
@@ -24,7 +25,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -323,7 +323,7 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 	out.CopiesWanted = min(want, uint32(len(copies)))
 	if out.GetCopiesWanted() < want {
 		note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", want,
-			words.Count(len(copies), "registry", "registries"))
+			phrase.Count(len(copies), "registry", "registries"))
 		if p.Config.Registry.Shared != "" {
 			note += ", those that share a storage counted once"
 		}

@@ -11,8 +11,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -362,7 +362,7 @@ func (v *verifying) report() error {
 		}
 	}
 	if v.repaired > 0 {
-		v.site.Events.Normal("Repaired", "", words.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
+		v.site.Events.Normal("Repaired", "", phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 	d := v.summary("equal")
 	d.View, d.Shown = view.Digest(), shown.Digest()

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -107,7 +108,7 @@ func (e *LeftOutError) Error() string {
 		parts = append(parts, fmt.Sprintf("%d more can't be carried", n))
 	}
 	if e.Surplus > 0 {
-		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", words.Count(e.Surplus,
+		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", phrase.Count(e.Surplus,
 			"referrer"), catalog.MaxReferrers))
 	}
 	return "left out: " + strings.Join(parts, "; ")
@@ -145,7 +146,7 @@ type DiskFullError struct {
 }
 
 func (e *DiskFullError) Error() string {
-	return fmt.Sprintf("%v; the disk of the embedded registry has %s left", e.Err, words.Bytes(e.Left))
+	return fmt.Sprintf("%v; the disk of the embedded registry has %s left", e.Err, phrase.Bytes(e.Left))
 }
 func (e *DiskFullError) Unwrap() error { return e.Err }
 

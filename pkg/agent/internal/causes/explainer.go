@@ -217,7 +217,7 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 		if x.HeldBytes != nil {
 			if n := x.HeldBytes(q.Project); n > 0 {
 				values["{figures}"] = fmt.Sprintf(" (%s of %s, of which %s are held content, and %s more are needed)",
-					q.Used, q.Limit, words.Bytes(n), q.Adding)
+					q.Used, q.Limit, phrase.Bytes(n), q.Adding)
 			}
 		}
 	}
@@ -234,7 +234,7 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 		values["{tokenService}"] = tokens.Service
 	}
 	if errors.As(err, &full) {
-		values["{storage}"] = fmt.Sprintf("%s, which has %s left", x.Config.Registry.Data, words.Bytes(full.Left))
+		values["{storage}"] = fmt.Sprintf("%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
 	}
 	if older := transfer.OlderVersionOf(err); older != nil {
 		values["{older}"], values["{kind}"] = older.Site, older.What

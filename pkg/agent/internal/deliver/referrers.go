@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -69,7 +70,7 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 		for len(digests) > 0 {
 			n, err := d.listSome(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
-				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), words.Count(len(digests), "referrer")+" can't be listed: ", err)
+				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), phrase.Count(len(digests), "referrer")+" can't be listed: ", err)
 				break
 			}
 			if err != nil {

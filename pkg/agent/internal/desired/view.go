@@ -9,6 +9,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -77,7 +78,8 @@ func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
 		g, _ := snap.Group(group)
 		rule = g.GetKeepRule()
 	}
-	return snap.Newest(0).Under(rule).Selects(ref)
+	selects := tagfilter.For(rule.GetTags(), ref.Repository)
+	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
 }
 
 // Publishes reports whether a push to a ref is published automatically, by the current settings.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 )
@@ -16,7 +17,7 @@ func (d *Doctor) checkAccess() Check {
 	case d.Identity != nil && !d.Node.Replayed():
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
 	case !access.Open(t):
-		return ok(name, "roles apply: "+words.Count(len(t.GetBindings()), "binding"))
+		return ok(name, "roles apply: "+phrase.Count(len(t.GetBindings()), "binding"))
 	case d.Node.AccessOpenSince(d.Identity).IsZero():
 		return ok(name, "without TLS, only users of this machine can call the agent")
 	}

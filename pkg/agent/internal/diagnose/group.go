@@ -11,6 +11,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
@@ -93,7 +94,7 @@ func (d *Doctor) checkEpoch() Check {
 	}
 	t := overview.OtherHistory(other[0])
 	if len(other) > 1 {
-		t.Summary += "; so have " + words.Count(len(other)-1, "other group")
+		t.Summary += "; so have " + phrase.Count(len(other)-1, "other group")
 	}
 	return Warn(name, t.GetSummary(), t.GetMend())
 }
@@ -129,7 +130,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			down = append(down, h.GetSite())
 		}
 	}
-	text := words.Count(n, "member") + " with a vote"
+	text := phrase.Count(n, "member") + " with a vote"
 	if len(down) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
 		if spare := (n-1)/2 - len(down); spare > 0 {
@@ -151,7 +152,7 @@ func (d *Doctor) noRoot(ctx context.Context, n int) Check {
 	const name = "quorum"
 	const meanwhile = "; registries keep serving meanwhile"
 	majority := n/2 + 1
-	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", words.Count(n, "member"), majority)
+	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(n, "member"), majority)
 	if why := d.Node.Waiting(); why != "" {
 		text += "; " + words.OneLine(why)
 	}

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/harborrights"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -144,7 +144,7 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 	case err != nil:
 		return Warn(name, "the account may not see whether each project has one", fix)
 	case len(without) > 0:
-		return Warn(name, fmt.Sprintf("missing in %s, so %s", upkeep.NameSome(without), lacks), fix)
+		return Warn(name, fmt.Sprintf("missing in %s, so %s", phrase.List(without, 10), lacks), fix)
 	}
 	return ok(name, "each project has one")
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -152,8 +153,8 @@ func (d *Doctor) checkDisk() Check {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
 	used, limit := d.Spool.Usage()
-	text := fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, words.Bytes(left), words.Bytes(used),
-		words.Bytes(limit))
+	text := fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(left), phrase.Bytes(used),
+		phrase.Bytes(limit))
 	switch {
 	case left < local.MinFreeSpace:
 		return Fail(name, text, "free space on the disk of "+dir)

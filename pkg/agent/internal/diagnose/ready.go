@@ -10,8 +10,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -71,10 +71,10 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
 	}
-	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, words.Bytes(left),
-		words.Bytes(used))
+	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
+		phrase.Bytes(used))
 	if left+used < largest+local.MinFreeSpace { // content in the spool is removed when space is needed
-		return Fail(name, text+"; a blob of "+words.Bytes(largest)+" must pass through it",
+		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
 	return ok(name, text)
@@ -92,10 +92,10 @@ func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
 	if !known {
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}
-	text := fmt.Sprintf("%s has %s left", dir, words.Bytes(left))
+	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
 	if want > 0 && left < want+local.MinFreeSpace {
-		return Fail(name, fmt.Sprintf("%s; %s would be added", text, words.Bytes(want)),
-			"free space on the disk of "+dir+": at least "+words.Bytes(want+local.MinFreeSpace)+" are needed")
+		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(want)),
+			"free space on the disk of "+dir+": at least "+phrase.Bytes(want+local.MinFreeSpace)+" are needed")
 	}
 	return ok(name, text)
 }
@@ -127,12 +127,12 @@ func (d *Doctor) quota(ctx context.Context, project, repo string, want int64) Ch
 	case err != nil:
 		return Unknown(name, d.Explainer.Summarize(err))
 	case q.Limit < 0:
-		return ok(name, words.Bytes(q.Used)+" are used; there is no limit")
+		return ok(name, phrase.Bytes(q.Used)+" are used; there is no limit")
 	}
-	text := fmt.Sprintf("%s of %s are used", words.Bytes(q.Used), words.Bytes(q.Limit))
+	text := fmt.Sprintf("%s of %s are used", phrase.Bytes(q.Used), phrase.Bytes(q.Limit))
 	if want > q.Limit-q.Used {
-		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, words.Bytes(want)),
-			"raise the quota to "+words.Bytes(q.Used+want)+", or delete what is not needed there")
+		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, phrase.Bytes(want)),
+			"raise the quota to "+phrase.Bytes(q.Used+want)+", or delete what is not needed there")
 	}
 	return ok(name, text)
 }

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
@@ -207,7 +208,7 @@ func (d *Doctor) CheckWebhooks(set bool) Check {
 	const name = "webhooks"
 	if r := d.Notifications.Refusal(); r.Count > 0 {
 		return refusedWebhooks(name, r.Since,
-			fmt.Sprintf("%s, the last one because %s", words.Count(r.Count, "webhook"), r.Why), r.Kind)
+			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
 	if at := d.PolledAt(); !at.IsZero() {
 		what, how := "the registry sends none, so a push is found by the next sweep", ". Let the registry send them to /hooks/distribution"

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -22,7 +23,7 @@ func (d *Doctor) CheckSweep() Check {
 	if !state.Compared.IsZero() {
 		text = fmt.Sprintf("%s were compared with the catalog since %s; the last sweep took %s and %s", tags,
 			overview.FormatTime(words.Timestamp(state.Compared)), cost.Took.Round(time.Millisecond),
-			words.Count(cost.Requests, "request"))
+			phrase.Count(cost.Requests, "request"))
 	}
 	if cost.Sweeps > 1 {
 		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns", cost.Tags, cost.Sweeps)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/tagrules"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -47,7 +48,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		}
 	}
 	if more := len(out) - maxFindings; more > 0 {
-		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+words.Count(more, "further problem"),
+		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+phrase.Count(more, "further problem"),
 			"change the rules above, and run doctor again"))
 	}
 	refusal := new(harbor.Error)

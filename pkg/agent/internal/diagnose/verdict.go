@@ -15,11 +15,11 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -371,7 +371,7 @@ func (v *verdict) delivered(last *adminv1.WhyHop) (string, string) {
 	case r != nil && r.GetBytes() == 0:
 		text += " since " + overview.FormatTime(r.GetAt()) + ": all its content was there already"
 	case r != nil:
-		text += fmt.Sprintf(" since %s: %s came from %s", overview.FormatTime(r.GetAt()), words.Bytes(r.GetBytes()),
+		text += fmt.Sprintf(" since %s: %s came from %s", overview.FormatTime(r.GetAt()), phrase.Bytes(r.GetBytes()),
 			strings.Join(r.GetSources(), ", "))
 	case site == v.origin:
 		text += ", where it was pushed"
@@ -396,12 +396,12 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (string, string) {
 	site, t := v.response.GetSite(), last.GetTrouble()
 	text := fmt.Sprintf("%s is on its way to %s", v.response.GetRef(), site)
 	if n := last.GetBytesLeft(); n > 0 {
-		text += fmt.Sprintf(": %s are left", words.Bytes(n))
+		text += fmt.Sprintf(": %s are left", phrase.Bytes(n))
 	}
 	switch b := last.GetBlob(); {
 	case b.GetRate() > 0:
 		text += fmt.Sprintf("; blob %s comes from %s at %s/s", digests.Short(b.GetDigest()), b.GetSource(),
-			words.Bytes(b.GetRate()))
+			phrase.Bytes(b.GetRate()))
 	case b != nil:
 		if s, above := v.contentStuck(); s != "" {
 			return v.because(fmt.Sprintf("%s, but nothing arrives: %s.", text, s), above)

@@ -13,11 +13,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -117,7 +117,7 @@ func (c *Collector) expire(ctx context.Context) error {
 	due = slices.Compact(due) // the deletions of one ref follow each other
 	n, err := c.propose(ctx, due, false)
 	if n > 0 {
-		c.Events.Normal("Expired", "", words.Count(n, "tag")+" that the registries of headquarters have deleted")
+		c.Events.Normal("Expired", "", phrase.Count(n, "tag")+" that the registries of headquarters have deleted")
 	}
 	return err
 }
@@ -140,7 +140,7 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 	}
 	n, err := c.propose(ctx, unused, true)
 	if n > 0 {
-		c.Events.Normal("ExpiredRemoved", "", words.Count(n, "tag")+" that no site has any more")
+		c.Events.Normal("ExpiredRemoved", "", phrase.Count(n, "tag")+" that no site has any more")
 	}
 	return err
 }

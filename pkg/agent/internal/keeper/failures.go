@@ -10,6 +10,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
@@ -77,7 +78,7 @@ func (r *Reporter) withFreeSpace(err error) error {
 		return err
 	}
 	if left >= local.MinFreeSpace {
-		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, words.Bytes(left))
+		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
 	}
 	return &causes.DiskFullError{Err: err, Left: left}
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 const (
@@ -39,7 +38,7 @@ func lastPublished(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record) int64) []*adminv1.ImagesResponse {
 	list := lastPublished(func(yield func(*catalogv1.Record) bool) {
 		for raw := range o.Node.Catalog().Records() {
-			_, signature := registry.IsCosignTag(raw.GetTag())
+			signature := catalog.SignedDigest(raw.GetTag()) != ""
 			gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""
 			if (all || !signature && !gone) &&
 				catalog.MatchPatterns([]string{pattern}, nil, raw.GetRepository()) && !yield(raw) {

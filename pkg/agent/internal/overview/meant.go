@@ -253,7 +253,7 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	}
 	var found, pins []string
 	for rec := range records {
-		_, signature := registry.IsCosignTag(rec.GetTag())
+		signature := catalog.SignedDigest(rec.GetTag()) != ""
 		switch {
 		case catalog.PinnedDigest(rec.GetTag()) == digest:
 			// A pin that has ended counts for changes, so that a second unpublish does not delete a tag.
@@ -293,12 +293,17 @@ func (n meaning) tagged(text string) string {
 	if _, latest := n.snap.Get(catalog.Ref{Repository: text, Tag: "latest"}); latest || p.Tag != "" || p.Digest != "" {
 		return text
 	}
-	for _, rec := range Newest(n.snap.Repository(text)) {
-		if IsRelease(rec.GetTag()) && !rec.GetDeleted() && !catalog.Expired(rec) {
-			return catalog.RefOf(rec).String()
-		}
+	if live := n.liveTags(text); len(live) > 0 {
+		return catalog.RefOf(live[0]).String()
 	}
 	return text
+}
+
+// liveTags returns the releases of a repository that are neither deleted nor expired, the newest first.
+func (n meaning) liveTags(repository string) []*catalogv1.Record {
+	return slices.DeleteFunc(Newest(n.snap.Releases(repository)), func(rec *catalogv1.Record) bool {
+		return rec.GetDeleted() || catalog.Expired(rec)
+	})
 }
 
 // lacked adds the newest tag that a site, or a site of a group, lacks to a repository without a tag. If there is none, it
@@ -317,10 +322,7 @@ func (n meaning) lacked(text, at string) string {
 	if FindSite(n.view, at) == nil {
 		group, _ = n.group(at) // site returns the error
 	}
-	list := slices.DeleteFunc(Newest(n.snap.Repository(text)), func(rec *catalogv1.Record) bool {
-		return !IsRelease(rec.GetTag()) || rec.GetDeleted() || catalog.Expired(rec)
-	})
-	for part := range slices.Chunk(list, countBatch) {
+	for part := range slices.Chunk(n.liveTags(text), countBatch) {
 		refs := make([]catalog.Ref, len(part))
 		for i, rec := range part {
 			refs[i] = catalog.RefOf(rec)

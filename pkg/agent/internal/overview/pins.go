@@ -10,14 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// IsRelease reports whether a tag can be the newest one of its repository. Signatures and pins can't.
-func IsRelease(tag string) bool {
-	_, signature := registry.IsCosignTag(tag)
-	return !signature && catalog.PinnedDigest(tag) == ""
-}
 
 // notPinned explains that the catalog has no pin of a digest: which tags have or had the image, and how to pin it.
 func (o *Overview) notPinned(pin catalog.Ref) error {

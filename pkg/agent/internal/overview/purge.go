@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -37,12 +38,7 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 }
 
 // typed returns a ref as people write it.
-func typed(ref catalog.Ref) string {
-	if digest := catalog.PinnedDigest(ref.Tag); digest != "" {
-		return ref.Repository + "@" + digest
-	}
-	return ref.String()
-}
+func typed(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
 
 // purgeNotes says what keeps the images of a purge. Of another record, it names the images that were purged.
 func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {

@@ -8,9 +8,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -75,7 +75,7 @@ func (o *Overview) UnlistedPushes(known tree.HealthView) []string {
 	list, total := o.UnpublishedPushes(known)
 	if more := total - uint64(len(list)); more > 0 {
 		return []string{fmt.Sprintf("headquarters has %s, of refs that are not known here",
-			words.Count(more, "more unpublished push", "more unpublished pushes"))}
+			phrase.Count(more, "more unpublished push", "more unpublished pushes"))}
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 		}
 		if len(found) == 0 && (len(without) > 0 || all == 0) {
 			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
-				words.Count(len(without), "repository matches", "repositories match"), tag,
+				phrase.Count(len(without), "repository matches", "repositories match"), tag,
 				strings.Join(append(unsure, "'fanoutctl images' lists the tags"), "; "))
 		}
 		slices.SortFunc(found, catalog.Ref.Compare)

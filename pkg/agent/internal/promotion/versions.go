@@ -141,7 +141,7 @@ func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *admi
 // newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
 func newestTag(tags []*catalogv1.Record, group string) shown {
 	for _, rec := range tags {
-		if !overview.IsRelease(rec.GetTag()) {
+		if !catalog.IsRelease(rec.GetTag()) {
 			continue
 		}
 		if digest := catalog.ShownBy(rec, group); digest != "" && !onlyPushed(rec, group) {

@@ -3,12 +3,12 @@ package publish
 import (
 	"cmp"
 	"context"
-	"errors"
 	"iter"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/tagorder"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -62,21 +62,6 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 }
 
-// buildTime returns the plausible date of an image, or zero. An index has that of its first image, or else its own.
-func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Time, error) {
-	m, err := p.Content.ReadManifest(ctx, repo, digest)
-	if err != nil {
-		return time.Time{}, err
-	}
-	if index, err := registry.ParseManifest(registry.Manifest(m)); err == nil && len(index.Children) > 0 {
-		at, err := p.buildTime(ctx, repo, index.Children[0].GetDigest())
-		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
-			return at, err
-		}
-	}
-	return p.Registry.BuildTime(ctx, repo, registry.Manifest(m))
-}
-
 // highestVersion is what endsUndated found last. Old tags are published repository by repository.
 type highestVersion struct {
 	repo    string
@@ -94,7 +79,7 @@ func (p *Publisher) endsUndated(ctx context.Context, repo string) bool {
 		if err != nil {
 			return false
 		}
-		if tag != "latest" && catalog.CompareVersions(tag, highest.Tag) > 0 && !registry.IsHoldTag(tag) {
+		if tag != "latest" && tagorder.Compare(tag, highest.Tag) > 0 && !registry.IsHoldTag(tag) {
 			highest.Tag = tag
 		}
 	}
@@ -125,7 +110,7 @@ func (all releases) byVersion(tag string, from time.Time) time.Time {
 		if !t.After(undated) {
 			continue
 		}
-		if c := catalog.CompareVersions(rec.GetTag(), tag); c < 0 && t.After(at) {
+		if c := tagorder.Compare(rec.GetTag(), tag); c < 0 && t.After(at) {
 			at = t
 		} else if c > 0 && (limit.IsZero() || t.Before(limit)) {
 			limit = t
@@ -150,7 +135,7 @@ func (all releases) onTop(tag string, notBefore time.Time) time.Time {
 			at, together = t, found || together && t.Equal(at)
 		}
 	}
-	if together && isVersion(tag) {
+	if together && tagorder.IsVersion(tag) {
 		return at
 	}
 	return at.Add(time.Nanosecond)
@@ -169,7 +154,7 @@ func (all releases) shareDate(date time.Time, digest string) bool {
 // behindEqual places a new push after those of the same time, unless its version can decide. Harbor's notifications
 // have whole seconds.
 func (all releases) behindEqual(tag string, own time.Time) time.Time {
-	if isVersion(tag) {
+	if tagorder.IsVersion(tag) {
 		return own
 	}
 	at := own
@@ -186,5 +171,3 @@ func isAt(rec *catalogv1.Record, t time.Time) bool {
 	d := catalog.OrderedAt(rec).Sub(t)
 	return d >= 0 && d < time.Millisecond
 }
-
-func isVersion(tag string) bool { return catalog.CompareVersions(tag, "") > 0 }

@@ -9,10 +9,10 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -247,7 +247,7 @@ func (p *Publisher) PublishReferrers(
 		return false, nil, err
 	}
 	p.Events.Normal("ReferrersPublished", ref.String(),
-		fmt.Sprintf("%s, revision %d", words.Count(len(fresh), "new referrer"), got.GetRevision()))
+		fmt.Sprintf("%s, revision %d", phrase.Count(len(fresh), "new referrer"), got.GetRevision()))
 	p.Queue.Add(work.KeyOf(ref))
 	return true, nil, nil
 }

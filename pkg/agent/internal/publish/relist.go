@@ -8,8 +8,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -48,7 +48,7 @@ func (p *Publisher) relist(
 	if err != nil || lost == 0 {
 		return false, err
 	}
-	p.Events.Normal("ReferrersEntered", ref.String(), words.Count(lost, "referrer")+" that the registry no longer listed")
+	p.Events.Normal("ReferrersEntered", ref.String(), phrase.Count(lost, "referrer")+" that the registry no longer listed")
 	return true, p.Deliverer.Deliver(ctx, rec, rec.GetTarget().GetDigest())
 }
 

@@ -17,6 +17,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
@@ -330,7 +331,7 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.Pe
 		h.State, h.Reason, h.Trouble = "degraded", describeDrift(drifted,
 			pending[drifted.first]), causes.PendingProblem(pending[drifted.first])
 	case h.GetRevision() < head:
-		h.State, h.Reason = "behind", words.Count(head-h.GetRevision(), "revision")+" behind"
+		h.State, h.Reason = "behind", phrase.Count(head-h.GetRevision(), "revision")+" behind"
 	default:
 		h.State = "synced"
 	}
@@ -377,7 +378,7 @@ func describeDrift(s selection, p *treev1.PendingRef) string {
 	if s.n == 1 {
 		return s.first + " differs: " + causes.Reason(p)
 	}
-	return words.Count(s.n, "ref") + " differ, such as " + s.first + ": " + causes.Reason(p)
+	return phrase.Count(s.n, "ref") + " differ, such as " + s.first + ": " + causes.Reason(p)
 }
 
 // lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
@@ -394,7 +395,7 @@ func describeLost(n int) string {
 	if n == 1 {
 		return "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'"
 	}
-	return words.Count(n, "push", "pushes") + " here lost conflicts that are not resolved: see 'fanoutctl conflicts'"
+	return phrase.Count(n, "push", "pushes") + " here lost conflicts that are not resolved: see 'fanoutctl conflicts'"
 }
 
 func clock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }

@@ -7,7 +7,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -148,7 +148,7 @@ func progressOf(r *catalogv1.Rollout) string {
 	out, all := leftOut(r), len(r.GetGroups())
 	switch {
 	case !catalog.Ended(r):
-		return fmt.Sprintf("%d of %s done", all-len(out), words.Count(all, "group"))
+		return fmt.Sprintf("%d of %s done", all-len(out), phrase.Count(all, "group"))
 	case len(out) == 0:
 		var keep []string
 		for _, g := range r.GetGroups() {

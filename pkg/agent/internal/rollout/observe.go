@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
@@ -339,15 +340,7 @@ func shownIn(p *treev1.PendingRef) string {
 	if p.GetDigestUnknown() {
 		return "another image"
 	}
-	return shortDigest(p.GetDigest())
-}
-
-// shortDigest returns enough of a digest to recognise it.
-func shortDigest(digest string) string {
-	if digest == "" {
-		return "nothing"
-	}
-	return digest[:min(len(digest), len("sha256:")+12)]
+	return cmp.Or(digests.Short(p.GetDigest()), "nothing")
 }
 
 // wanted reports whether the registries of a group should show a ref.

@@ -9,11 +9,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -96,7 +96,7 @@ func CollectionReporter(metrics prometheus.Registerer) func(*events.Log, registr
 		last.Set(float64(time.Now().Unix()))
 		if c.Blobs+c.Manifests+c.Links > 0 {
 			to.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
-				words.Count(c.Blobs, "blob"), words.Bytes(c.Bytes), words.Count(c.Manifests, "manifest")))
+				phrase.Count(c.Blobs, "blob"), phrase.Bytes(c.Bytes), phrase.Count(c.Manifests, "manifest")))
 		}
 		if err != nil {
 			failures.Inc()

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -119,7 +119,7 @@ func (w *Webhooks) Ensure(ctx context.Context, all bool) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	}
-	return fmt.Errorf("%s: %w", NameSome(without), first)
+	return fmt.Errorf("%s: %w", phrase.List(without, maxNamed), first)
 }
 
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
@@ -135,11 +135,3 @@ func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p h
 
 // maxNamed is how many projects a message names.
 const maxNamed = 10
-
-// NameSome joins names, and counts those that are too many.
-func NameSome(names []string) string {
-	if more := len(names) - maxNamed; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), more)
-	}
-	return strings.Join(names, ", ")
-}

@@ -1,4 +1,4 @@
-// Package words turns counts, sizes, times and errors into text for operators.
+// Package words turns times and errors into text for operators.
 package words
 
 import (
@@ -13,20 +13,12 @@ import (
 	"github.com/fanout-io/fanout/internal/wording"
 )
 
-// Count returns a number with its noun, such as "2 refs". The plural is the noun with an s, unless it is given.
-func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) string {
-	return phrase.Count(n, noun, plural...)
-}
-
-// Bytes returns a size, such as "3.0 GiB".
-func Bytes(n int64) string { return phrase.Bytes(n) }
-
 // Days returns a duration in days, such as "7 days", if these are whole.
 func Days(d time.Duration) string {
 	if d%(24*time.Hour) != 0 {
 		return d.String()
 	}
-	return Count(int64(d/(24*time.Hour)), "day")
+	return phrase.Count(int64(d/(24*time.Hour)), "day")
 }
 
 // FirstLine returns the first line of a text.

@@ -17,12 +17,6 @@ func TestWords(t *testing.T) {
 	dial := &net.OpError{Op: "dial", Net: "tcp", Addr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1}, Err: syscall.ECONNREFUSED}
 	full := fmt.Errorf("receiving: %w", &fs.PathError{Op: "write", Path: "/var/lib/fanoutd/spool/ab/cd", Err: syscall.ENOSPC})
 	for _, c := range []struct{ got, want string }{
-		{Count(1, "push", "pushes"), "1 push"},
-		{Count(2, "push", "pushes"), "2 pushes"},
-		{Count(0, "ref"), "0 refs"},
-		{Count(uint64(1), "ref"), "1 ref"},
-		{Bytes(3 << 30), "3.0 GiB"},
-		{Bytes(-1), "0 B"},
 		{Days(7 * 24 * time.Hour), "7 days"},
 		{Days(24 * time.Hour), "1 day"},
 		{CallError(dial), "127.0.0.1:1: connection refused"},

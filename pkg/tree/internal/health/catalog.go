@@ -33,6 +33,12 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 	return out
 }
 
+// OfGroup returns the health of a group as far as the catalog has it. It has no state.
+func OfGroup(g *catalogv1.Group) *treev1.GroupHealth {
+	return &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep,
+		KeepRule: g.KeepRule}
+}
+
 // MarkMissing marks what the catalog has and no source has reported as unreachable: the groups below, with
 // their sites, and the other sites of this group.
 func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*catalogv1.GroupSite,
@@ -53,8 +59,9 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 	for g := range snap.Groups() {
 		if e := t.groupAt(g.Path); e.seq == 0 || e.gone {
 			sites(g.Path, g.Sites)
-			t.set(e, &treev1.GroupHealth{Group: g.Path, State: Unreachable, Reason: reason, Lost: true,
-				Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep, KeepRule: g.KeepRule}, nil)
+			h := OfGroup(g)
+			h.State, h.Reason, h.Lost = Unreachable, reason, true
+			t.set(e, h, nil)
 		}
 	}
 	t.dropForgotten(snap, group)
@@ -116,8 +123,7 @@ func (t *Table) Refuse(g *catalogv1.Group, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.groupAt(g.Path)
-	h := &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep,
-		KeepRule: g.KeepRule}
+	h := OfGroup(g)
 	if e.known() {
 		h = proto.CloneOf(e.msg.(*treev1.GroupHealth))
 		if e.via != nil && e.via.live && !h.Lost {

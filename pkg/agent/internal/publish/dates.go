@@ -1,0 +1,73 @@
+package publish
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// maxDatedConfig bounds the size of a configuration that is read for its date.
+const maxDatedConfig = 1 << 20
+
+// buildTime returns the date of an image if that is plausible, or zero. An image has it in its configuration, and an
+// index has that of its first image. Helm charts, other artifacts and some indexes have an annotation.
+func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Time, error) {
+	m, err := p.Content.ReadManifest(ctx, repo, digest)
+	if err != nil {
+		return time.Time{}, err
+	}
+	parsed, err := registry.ParseManifest(registry.Manifest(m))
+	if err != nil {
+		return time.Time{}, err
+	}
+	if len(parsed.Children) > 0 {
+		at, err := p.buildTime(ctx, repo, parsed.Children[0].GetDigest())
+		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
+			return at, err
+		}
+	} else if i := slices.IndexFunc(parsed.Blobs, isDatedConfig); i >= 0 {
+		if at, err := p.configTime(ctx, repo, parsed.Blobs[i].GetDigest()); err != nil || !at.IsZero() {
+			return at, err
+		}
+	}
+	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"]), nil
+}
+
+// isDatedConfig reports whether a blob is the configuration of an image, and small enough to be read.
+func isDatedConfig(b *registry.Descriptor) bool {
+	return b.GetSize() > 0 && b.GetSize() <= maxDatedConfig &&
+		(b.GetMediaType() == "application/vnd.oci.image.config.v1+json" ||
+			b.GetMediaType() == "application/vnd.docker.container.image.v1+json")
+}
+
+// configTime returns the date in the configuration of an image if that is plausible, or zero.
+func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.Time, error) {
+	body, err := p.Registry.OpenBlob(ctx, repo, digest, 0, -1)
+	if err != nil {
+		return time.Time{}, err
+	}
+	content, err := io.ReadAll(io.LimitReader(body, maxDatedConfig))
+	var image struct {
+		Created string `json:"created"`
+	}
+	if err = errors.Join(err, body.Close()); err != nil || json.Unmarshal(content, &image) != nil {
+		return time.Time{}, err
+	}
+	return plausibleDate(image.Created), nil
+}
+
+// plausibleDate parses the date of an image. It returns zero for one in the future, and for those that reproducible
+// builds write: a day in 1970 or 1980, or the first moment of a year.
+func plausibleDate(text string) time.Time {
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil || at.Year() <= 1980 || at.After(time.Now().Add(time.Minute)) ||
+		at.Equal(time.Date(at.Year(), time.January, 1, 0, 0, 0, 0, time.UTC)) {
+		return time.Time{}
+	}
+	return at
+}

@@ -1,0 +1,40 @@
+package registry
+
+import (
+	"context"
+	"net/http"
+	"time"
+)
+
+// PushTime returns when a tag was made to show a digest. Only Harbor tells that, and only to an account that may read
+// artifacts. The time is zero for other registries, and if the tag shows another digest.
+func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.Time, error) {
+	if !c.harbor {
+		return time.Time{}, nil
+	}
+	path, err := c.harborArtifactPath(repo, digest)
+	if err != nil {
+		return time.Time{}, err
+	}
+	in := call{op: OpLookUp, repo: repo, ref: tag, method: http.MethodGet, api: true, path: path + "?with_tag=true",
+		want: []int{http.StatusOK}}
+	resp, err := c.do(ctx, in)
+	if err != nil {
+		return time.Time{}, err
+	}
+	var artifact struct {
+		Tags []struct {
+			Name   string    `json:"name"`
+			Pushed time.Time `json:"push_time"`
+		} `json:"tags"`
+	}
+	if err := c.decode(ctx, in, resp, &artifact); err != nil {
+		return time.Time{}, err
+	}
+	for _, t := range artifact.Tags {
+		if t.Name == tag {
+			return t.Pushed, nil
+		}
+	}
+	return time.Time{}, nil
+}
