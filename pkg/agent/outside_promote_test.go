@@ -206,7 +206,7 @@ func testPromoteRegistryFails(t *testing.T) {
 	}
 
 	r := by["pause"].in("paused", 0)
-	if err := says(r.GetReason(), "wave provinces", "failed are 1 of at most 0 groups", "hq/gd"); err != nil {
+	if err := says(r.GetReason(), "wave provinces", "1 group failed, and the limit is 0", "hq/gd"); err != nil {
 		t.Error(err)
 	}
 	by["pause"].group("hq/gd", "failed", "500", "UNKNOWN", "the database is down")

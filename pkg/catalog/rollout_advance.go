@@ -335,7 +335,13 @@ func (a *walk) failures(plan *catalogv1.Wave) (reason string, over bool) {
 	if len(failed) > 3 {
 		list += ", …"
 	}
-	return fmt.Sprintf("failed are %d of at most %d groups: %s", len(failed), plan.MaxFailures, list), true
+	switch {
+	case a.m.level < LifecycleLevel: // the text is stored, so older members must get the same
+		return fmt.Sprintf("failed are %d of at most %d groups: %s", len(failed), plan.MaxFailures, list), true
+	case len(failed) == 1:
+		return fmt.Sprintf("1 group failed, and the limit is 0: %s", list), true
+	}
+	return fmt.Sprintf("%d groups failed, and the limit is %d: %s", len(failed), plan.MaxFailures, list), true
 }
 
 // fail handles a failure as the plan says in on_failure.

@@ -141,7 +141,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 // describeWindow describes the window for which a rollout waits.
 func describeWindow(r *catalogv1.Rollout) string {
 	window := r.GetPlan().GetWaves()[r.GetWave()].GetWindow()
-	text := ": the window " + strings.Join(window.GetAllow(), ", ") + " is shut"
+	text := ": the window " + strings.Join(window.GetAllow(), ", ") + " is closed"
 	zone, err := time.LoadLocation(r.GetPlan().GetTimezone())
 	if err != nil {
 		return text
