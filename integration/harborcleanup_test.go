@@ -36,6 +36,8 @@ func TestHarborCleanup(t *testing.T) {
 			harborCase{"pins", cleanupPins},
 			harborCase{"rollback", cleanupRollback},
 			harborCase{"purge", cleanupPurge},
+			harborCase{"quota at headquarters", cleanupQuotaAbove},
+			harborCase{"immutable tag at headquarters", cleanupImmutableAbove},
 		)
 	})
 }
@@ -202,6 +204,46 @@ func cleanupPurge(t *testing.T, p *pair) {
 			if _, err := h.shown(repo + "@" + digest); err == nil || h.hasLayerOf(repo, img) {
 				t.Errorf("%s still has the image or its layer in %s", site, repo)
 			}
+		}
+	}
+}
+
+// cleanupQuotaAbove: a held image uses no quota at headquarters. Its undo waits there for room, but not below.
+func cleanupQuotaAbove(t *testing.T, p *pair) {
+	ref := p.repo("large:1")
+	digest := p.a.push(ref, image(t, 4*mib, 1))
+	p.b.holds(ref, digest)
+	p.hq.does("unpublish", ref, "--yes", "--wait")
+	p.a.collect()
+	p.a.quota(p.project, 4*mib)
+	p.a.push(p.repo("small:1"), image(t, 1<<12, 1))
+	p.hq.does("undo", ref)
+	fails(t, p.hq, "hq-a", ref, "exceed the configured upper limit of 4.0 MiB")
+	p.b.holds(ref, digest)
+	p.a.quota(p.project, -1)
+	p.a.holds(ref, digest)
+}
+
+// cleanupImmutableAbove: an image with an immutable tag at headquarters can be pinned and unpinned. That tag delays a
+// purge only there, and does not publish the image again.
+func cleanupImmutableAbove(t *testing.T, p *pair) {
+	remove := p.a.immutable(p.project, "7")
+	ref := p.repo("fixed:7")
+	digest := p.a.push(ref, image(t, 1<<12, 1))
+	pin := p.repo("fixed@" + digest)
+	p.b.holds(ref, digest)
+	p.hq.does("publish", pin, "--wait")
+	p.a.has(p.project, "fixed", "7", catalog.PinRef("", digest).Tag)
+	p.hq.does("unpublish", pin, "--yes", "--wait")
+	p.a.has(p.project, "fixed", "7")
+	p.hq.does("unpublish", ref, "--purge", "--yes")
+	p.purgeIs(t, pin, "hq-a", "refused")
+	p.purgeIs(t, pin, "gd-a", "awaiting-gc", "purged")
+	remove()
+	p.purgeIs(t, pin, "hq-a", "awaiting-gc", "purged")
+	for _, h := range []*realHarbor{p.a, p.b} {
+		if _, err := h.shown(pin); err == nil {
+			t.Errorf("%s still has the image", h.addr)
 		}
 	}
 }
