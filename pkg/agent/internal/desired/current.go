@@ -3,7 +3,6 @@ package desired
 import (
 	"cmp"
 	"strings"
-	"sync"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -17,27 +16,9 @@ type Current struct {
 	Live   map[string]bool // the digests that a rollout put there last
 }
 
-// currents caches Current for the repositories of one snapshot, since a sweep asks for each deleted tag.
-type currents struct {
-	mu     sync.Mutex
-	snap   *catalog.Snapshot
-	byRepo map[string]Current
-}
-
 // Current returns the current images of a repository. The result is shared: read only.
 func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
-	cache := &v.currents
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	if cache.snap != snap {
-		cache.snap, cache.byRepo = snap, map[string]Current{}
-	}
-	c, ok := cache.byRepo[repo]
-	if !ok {
-		c = v.findCurrent(snap, repo)
-		cache.byRepo[repo] = c
-	}
-	return c
+	return v.currents.get(snap, repo, v.findCurrent)
 }
 
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {

@@ -24,7 +24,8 @@ type View struct {
 
 	config   *config.Config
 	shadow   shadow
-	currents currents
+	currents byRepository[Current]
+	naming   byRepository[map[string][]*catalogv1.Record]
 
 	mu     sync.Mutex
 	keptOf *catalog.Snapshot

@@ -130,6 +130,7 @@ func (r *Registry) TagHold(ctx context.Context, place, repo, digest string, m re
 			return err
 		}
 		defer r.private.tags.Unlock()
+		r.private.puts++
 	}
 	if err := r.BeginHold(place, repo, digest); err != nil {
 		return err
@@ -200,21 +201,6 @@ func (r *Registry) HoldsInRepositories() (map[string]bool, error) {
 		holds[key] = string(value) == immutableHold
 	}
 	return holds, err
-}
-
-// ReleaseHold removes the hold of a digest, wherever it is. Of a private one it also deletes the manifests. It is no
-// error if there is none. It also works in shadow mode: what Harbor has again, it would copy to other registries.
-func (r *Registry) ReleaseHold(ctx context.Context, repo, digest string) error {
-	ctx = registry.ForCleanup(ctx)
-	state, err := r.holdState(registry.HeldRepository, repo, digest)
-	if state != "" {
-		err = r.ReleasePrivateHold(ctx, repo, digest)
-	}
-	own, ownErr := r.holdState(repo, repo, digest)
-	if own != "" {
-		ownErr = r.releaseInRepository(ctx, repo, digest)
-	}
-	return errors.Join(err, ownErr)
 }
 
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {

@@ -23,6 +23,7 @@ var (
 // privateHolds has what is known about registry.HeldRepository.
 type privateHolds struct {
 	tags wait.Lock // no tag is put there while manifests are deleted
+	puts int       // counts the tags that were put there, under that lock
 
 	mu      sync.Mutex
 	refusal error // why the registry does not allow them; nil: it does
@@ -190,29 +191,4 @@ func (r *Registry) PrivateTags(ctx context.Context) (map[string]bool, error) {
 		tags[tag] = true
 	}
 	return tags, nil
-}
-
-// ReleasePrivateHold removes a private hold, also one that the store does not know. No retention rule cleans up in its
-// repository, so it deletes the manifests that no other hold needs.
-func (r *Registry) ReleasePrivateHold(ctx context.Context, repo, digest string) error {
-	if err := r.private.tags.Lock(ctx); err != nil {
-		return err
-	}
-	defer r.private.tags.Unlock()
-	hold := HoldRef(registry.HeldRepository, repo, digest)
-	tags, err := r.PrivateTags(ctx)
-	if err != nil {
-		return err
-	}
-	if tags[hold.Tag] {
-		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
-			return err
-		}
-		delete(tags, hold.Tag)
-	}
-	// Without the right to delete them, they are left to the garbage collection.
-	if err := r.deleteUnheld(ctx, digest, tags); isTemporary(err) {
-		return err
-	}
-	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
 }

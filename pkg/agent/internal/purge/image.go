@@ -147,7 +147,7 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	needed := i.neededByCatalog()
 	err := i.dropCached(needed)
 	if i.Registry != nil {
-		err = errors.Join(i.deleteManifests(ctx), i.releaseHold(ctx), err)
+		err = errors.Join(i.deleteManifests(ctx), i.Registry.Releaser().Release(ctx, i.repo, i.digest), err)
 	}
 	if err != nil {
 		return err
@@ -234,14 +234,6 @@ func (i *image) deleteManifests(ctx context.Context) error {
 		i.Queue.Add(work.KeyOf(ref))
 	}
 	return nil
-}
-
-// releaseHold releases the hold of the image, if there is one.
-func (i *image) releaseHold(ctx context.Context) error {
-	if held, err := i.Registry.HasHold(i.repo, i.digest); !held {
-		return err
-	}
-	return i.Registry.ReleaseHold(ctx, i.repo, i.digest)
 }
 
 // deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.

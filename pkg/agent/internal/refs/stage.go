@@ -42,7 +42,7 @@ func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error
 		return Purged, nil
 	}
 	highest := Unwanted
-	for raw := range snap.Repository(repo) {
+	for _, raw := range t.deps.Desired.Naming(snap, repo, digest) {
 		stage, err := t.stageIn(snap, raw, digest)
 		if err != nil {
 			return Unwanted, err

@@ -46,12 +46,13 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 		return errors.Join(errs...)
 	}
 	snap = s.Desired.Catalog()
+	releaser := s.Registry.Releaser()
 	for _, key := range keys {
 		if !unneeded(key) {
 			continue
 		}
 		repo, digest, _ := strings.Cut(key, "@")
-		err = s.Registry.ReleaseHold(ctx, repo, digest)
+		err = releaser.Release(ctx, repo, digest)
 		switch {
 		case err == nil:
 			s.forgetAhead(snap, repo, digest)
@@ -109,7 +110,7 @@ func (s *Sweeper) reportImmutable(held map[string]bool, kept []string) error {
 
 // forgetAhead forgets that content is here ahead of its tag. After a shadow mode it may be needed again.
 func (s *Sweeper) forgetAhead(snap *catalog.Snapshot, repo, digest string) {
-	for rec := range snap.Repository(repo) {
+	for _, rec := range s.Desired.Naming(snap, repo, digest) {
 		if desired.HasContent(rec, digest) {
 			s.Refs.SetAhead(catalog.RefOf(rec), 0)
 		}

@@ -77,7 +77,7 @@ func (s *Sweeper) checkPrivateHolds(ctx context.Context) error {
 // repairHold has a private hold put again whose tag is lost. The holds of deletions and conflicts are left to verify and
 // the scrub.
 func (s *Sweeper) repairHold(repo, digest string) error {
-	for rec := range s.Desired.Catalog().Repository(repo) {
+	for _, rec := range s.Desired.Naming(s.Desired.Catalog(), repo, digest) {
 		if ref := catalog.RefOf(rec); desired.HasContent(rec, digest) {
 			if err := s.Registry.LosePrivateHold(repo, digest); err != nil {
 				return err
@@ -111,7 +111,7 @@ func (s *Sweeper) settleStrangers(ctx context.Context, tags map[string]bool) err
 		return nil
 	}
 	alone, err := s.aloneHere(ctx)
-	errs, snap := []error{err}, s.Desired.Catalog()
+	errs, snap, releaser := []error{err}, s.Desired.Catalog(), s.Registry.Releaser()
 	for tag := range s.strangers {
 		repo, digest := repos[suffix(tag)], local.HeldDigest(tag)
 		needed, err := s.needsHold(snap, repo, digest)
@@ -120,7 +120,7 @@ func (s *Sweeper) settleStrangers(ctx context.Context, tags map[string]bool) err
 		case needed:
 			err = s.Registry.NotePrivateHold(repo, digest)
 		case before[tag] && alone && s.Config.Registry.Shared == "" && !lostConflict(snap, repo, digest):
-			err = s.Registry.ReleasePrivateHold(ctx, repo, digest)
+			err = releaser.ReleasePrivate(ctx, repo, digest)
 		}
 		if !errors.Is(err, registry.ErrUnsupported) {
 			errs = append(errs, err)

@@ -1,0 +1,54 @@
+package desired
+
+import (
+	"slices"
+	"sync"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// byRepository caches what follows from the records of a repository in one snapshot, since a sweep asks for it for each
+// tag or hold.
+type byRepository[T any] struct {
+	mu     sync.Mutex
+	snap   *catalog.Snapshot
+	values map[string]T
+}
+
+func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.snap != snap {
+		c.snap, c.values = snap, map[string]T{}
+	}
+	if _, ok := c.values[repo]; !ok {
+		c.values[repo] = find(snap, repo)
+	}
+	return c.values[repo]
+}
+
+// Naming returns the records of a repository that have, had or purge an image, or have a conflict about it. The result is
+// shared: read only.
+func (v *View) Naming(snap *catalog.Snapshot, repo, digest string) []*catalogv1.Record {
+	return v.naming.get(snap, repo, byDigest)[digest]
+}
+
+func byDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.Record {
+	index := map[string][]*catalogv1.Record{}
+	for rec := range snap.Repository(repo) {
+		digests := slices.Concat([]string{rec.GetTarget().GetDigest()}, rec.GetHistory(), rec.GetLifecycle().GetPurged())
+		for _, r := range rec.GetReleases() {
+			digests = append(digests, r.GetTarget().GetDigest())
+		}
+		for c := range snap.Conflicts(catalog.RefOf(rec)) {
+			digests = append(digests, c.GetTarget().GetDigest())
+		}
+		slices.Sort(digests)
+		for _, d := range slices.Compact(digests) {
+			index[d] = append(index[d], rec)
+		}
+	}
+	return index
+}

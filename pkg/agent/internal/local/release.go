@@ -1,0 +1,132 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// listMemory is how long a Releaser trusts its list. Another member may put holds into a shared storage.
+const listMemory = time.Minute
+
+// Releaser removes holds, one after the other. It reads what the private holds need once, and not for each of them.
+type Releaser struct {
+	*Registry
+	tags   map[string][]string // the tags of registry.HeldRepository, each with the manifests that it holds
+	needed map[string]int      // by manifest, the number of tags that hold it
+	puts   int                 // privateHolds.puts when the tags were listed
+	at     time.Time
+}
+
+// Releaser returns a Releaser for one pass.
+func (r *Registry) Releaser() *Releaser { return &Releaser{Registry: r} }
+
+// Release removes the hold of a digest, wherever it is. It is no error if there is none. It also works in shadow mode:
+// what Harbor has again, it would copy to other registries.
+func (r *Releaser) Release(ctx context.Context, repo, digest string) error {
+	ctx = registry.ForCleanup(ctx)
+	state, err := r.holdState(registry.HeldRepository, repo, digest)
+	if state != "" {
+		err = r.ReleasePrivate(ctx, repo, digest)
+	}
+	own, ownErr := r.holdState(repo, repo, digest)
+	if own != "" {
+		ownErr = r.releaseInRepository(ctx, repo, digest)
+	}
+	return errors.Join(err, ownErr)
+}
+
+// ReleasePrivate removes a private hold, also one that the store does not know. No retention rule cleans up in its
+// repository, so it deletes the manifests that no other hold needs.
+func (r *Releaser) ReleasePrivate(ctx context.Context, repo, digest string) error {
+	if err := r.private.tags.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.private.tags.Unlock()
+	if err := r.list(ctx); err != nil {
+		return err
+	}
+	hold := HoldRef(registry.HeldRepository, repo, digest)
+	if manifests, ok := r.tags[hold.Tag]; ok {
+		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
+			return err
+		}
+		delete(r.tags, hold.Tag)
+		for _, d := range manifests {
+			r.needed[d]--
+		}
+	}
+	// Without the right to delete them, they are left to the garbage collection.
+	if err := r.deleteUnheld(ctx, digest); isTemporary(err) {
+		return err
+	}
+	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
+}
+
+// list reads the tags and what they hold, unless that is known.
+func (r *Releaser) list(ctx context.Context) error {
+	if r.puts == r.private.puts && time.Since(r.at) < listMemory {
+		return nil
+	}
+	listed, err := r.PrivateTags(ctx)
+	if err != nil {
+		return err
+	}
+	tags, needed := map[string][]string{}, map[string]int{}
+	for tag := range listed {
+		tags[tag] = r.tags[tag]
+		if root := HeldDigest(tag); root != "" && tags[tag] == nil {
+			c, err := r.Platforms.Survey(ctx, r.reader(registry.HeldRepository), &registry.Descriptor{Digest: root})
+			if isTemporary(err) {
+				return err
+			}
+			tags[tag] = []string{root}
+			for _, m := range c.Manifests {
+				tags[tag] = append(tags[tag], m.Digest)
+			}
+		}
+		for _, d := range tags[tag] {
+			needed[d]++
+		}
+	}
+	r.tags, r.needed, r.puts, r.at = tags, needed, r.private.puts, time.Now()
+	return nil
+}
+
+// deleteUnheld deletes the manifests of an image in registry.HeldRepository, except those that a hold needs.
+func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
+	const repo = registry.HeldRepository
+	parts, err := r.partsOf(ctx, repo, digest)
+	if err != nil {
+		return err
+	}
+	var unheld []string
+	stays := map[string]bool{}
+	for _, d := range parts.manifests {
+		m, _ := r.reader(repo)(ctx, d)
+		p, _ := registry.ParseManifest(m)
+		subject := p.Subject.GetDigest()
+		if stays[d] = r.needed[d] > 0 || r.needed[subject] > 0 || stays[subject]; !stays[d] {
+			unheld = append(unheld, d)
+		}
+	}
+	for _, d := range slices.Backward(unheld) {
+		if _, ok := r.tags[registry.FallbackTag(d)]; ok {
+			if list, err := r.Resolve(ctx, repo, registry.FallbackTag(d)); err == nil {
+				if err := r.DeleteManifest(ctx, repo, list.GetDigest()); unlessMissing(err) != nil {
+					return err
+				}
+			}
+		}
+		if err := r.DeleteManifest(ctx, repo, d); unlessMissing(err) != nil {
+			return err
+		}
+	}
+	for _, b := range parts.blobs {
+		unheld = append(unheld, b.GetDigest())
+	}
+	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
+}
