@@ -14,7 +14,39 @@ import (
 
 // Optional reports whether a record asks nothing of any site: it has expired, or has become a tombstone after
 // that. A site keeps the tag if it has it.
-func Optional(rec *catalogv1.Record) bool { return rec.GetLifecycle().GetExpiredAt() != nil }
+func Optional(rec *catalogv1.Record) bool { return rec.GetLifecycle().GetExpiredAt().GetSeconds() != 0 }
+
+// ExpiredBase returns the base of a record if only that has expired, or else "". A staged push or a promotion has put a
+// layer on an expired record then, and its time of expiry is zero. For groups that show the base, it is still Optional.
+func ExpiredBase(rec *catalogv1.Record) string {
+	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
+		return ""
+	}
+	return TagDigest(rec)
+}
+
+// expireOnlyBase is for a record that gets a new layer. If held has expired, its base stays so.
+func expireOnlyBase(held, rec *catalogv1.Record) {
+	if held.GetLifecycle().GetExpiredAt() != nil {
+		setExpiry(rec, &timestamppb.Timestamp{})
+	}
+}
+
+// reviveBase ends the expiry of a base that was replaced, that a layer has, or to which a rollback returns a group.
+func reviveBase(held, rec *catalogv1.Record) {
+	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
+		return
+	}
+	base := TagDigest(rec)
+	hasBase := func(l *layer) bool { return l.Target.GetDigest() == base }
+	lostGroup := func(l *layer) bool {
+		return slices.ContainsFunc(l.Groups, func(g string) bool { return releaseOf(rec, g) == nil })
+	}
+	if base == "" || base != TagDigest(held) || len(rec.Releases) == 0 || slices.ContainsFunc(rec.Releases, hasBase) ||
+		slices.ContainsFunc(held.Releases, lostGroup) {
+		setExpiry(rec, nil)
+	}
+}
 
 // Lapsed reports whether the registry of a site has deleted a tag that stays deleted there, although the record
 // has not expired. Only headquarters knows that.
@@ -157,7 +189,7 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 
 // setExpiry sets when a record expired; nil: it has not.
 func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
-	if at == nil && !Optional(rec) {
+	if at == nil && rec.GetLifecycle().GetExpiredAt() == nil {
 		return
 	}
 	l := &catalogv1.Lifecycle{}

@@ -121,6 +121,20 @@ func TestExpire_PinsAndLiveReleasesLast(t *testing.T) {
 	}
 }
 
+func TestExpire_StagedPushLeavesTheBaseExpired(t *testing.T) {
+	r := newRetained(t)
+	ref := r.push(Ref{"prod/web", "1"}, 1)
+	r.note(ref, true)
+	r.expireAll(false)
+	r.policies = []*catalogv1.Policy{{Name: "p", Repositories: []string{"prod/**"}, Delivery: DeliveryStaged}}
+	for _, n := range []int{2, 3, 1} { // the last one is the base
+		rec := r.record(r.push(ref, n))
+		if Optional(rec) || Optional(Project(rec, "hq")) || Expired(Project(rec, "hq/p")) != (n != 1) {
+			t.Errorf("after a push of image %d: %v", n, rec)
+		}
+	}
+}
+
 func TestNoteDeletion_Limit(t *testing.T) {
 	for _, c := range []struct {
 		name              string

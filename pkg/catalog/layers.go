@@ -79,7 +79,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}
 		e.records[ref] = rec
 	}
-	setExpiry(rec, nil)
+	expireOnlyBase(rec, rec)
 	e.orderPromotion(rec, it)
 	for _, g := range r.Groups {
 		g.Before[i] = shownDigest(rec, g.Group)

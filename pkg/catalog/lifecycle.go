@@ -38,9 +38,7 @@ func PinnedDigest(tag string) string {
 }
 
 // Expired reports whether the registries of headquarters have deleted the tag of a record that is no tombstone.
-func Expired(rec *catalogv1.Record) bool {
-	return rec.GetLifecycle().GetExpiredAt() != nil && !Tombstone(rec)
-}
+func Expired(rec *catalogv1.Record) bool { return Optional(rec) && !Tombstone(rec) }
 
 // Purges reports whether a record orders every site to remove the image with a digest.
 func Purges(rec *catalogv1.Record, digest string) bool {

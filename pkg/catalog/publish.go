@@ -88,7 +88,8 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	e := m.edit(actor)
 	if p.Pin != nil && m.level >= LifecycleLevel {
 		err = e.pin(held, p)
-	} else if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) && !Optional(held) {
+	} else if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) &&
+		!Optional(Project(held, p.Group)) {
 		err = e.addReferrers(e.record(ref), p)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil
@@ -102,6 +103,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	rec := e.records[ref]
 	if m.level >= LifecycleLevel {
 		listIndexes(rec, held, p)
+		e.endPurges(held, p)
 	}
 	if same := held != nil && shownDigest(held, p.Group) == p.Target.Digest; !same || len(resolved) == 0 {
 		rec.Origin, rec.Traceparent = p.Origin, p.Traceparent
@@ -192,6 +194,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum", ref,
 			len(rec.Releases))
 	}
+	expireOnlyBase(held, rec)
 	rec.Releases = append(rec.Releases, &catalogv1.Release{
 		Target: proto.CloneOf(p.Target), Referrers: unite(nil, p.Referrers), Groups: []string{p.Group},
 		Traceparent: p.Traceparent})

@@ -177,6 +177,23 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 	return nil
 }
 
+// endPurges takes an image out of the purges of its repository when it is pushed again. Otherwise its next ordinary
+// deletion would purge it. A push from before a purge, which is only published now, does not end it.
+func (e *edit) endPurges(held *catalogv1.Record, p *catalogv1.Publish) {
+	digest := p.Target.Digest
+	_, pinned := e.m.get(PinRef(p.Repository, digest)) // each purged image has that record
+	if !pinned || p.Origin == "" || hasDigest(held, digest) {
+		return
+	}
+	for _, old := range e.m.recordsOf(p.Repository) {
+		earlier := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
+		if Purges(old, digest) && old.Tag != p.Tag && !earlier {
+			rec := e.record(RefOf(old))
+			rec.Lifecycle = &catalogv1.Lifecycle{Purged: without(old.Lifecycle.Purged, []string{digest})}
+		}
+	}
+}
+
 // endPurge removes the purge from a record that is no tombstone any more.
 func endPurge(rec *catalogv1.Record) {
 	if IsPurge(rec) {

@@ -60,6 +60,22 @@ func TestPurge_WaitsForOtherRecords(t *testing.T) {
 	}
 }
 
+func TestPurge_EndsWithAPush(t *testing.T) {
+	for _, tag := range []string{"1", "2"} {
+		r := newRetained(t)
+		ref := r.push(Ref{"app/web", "1"}, 1)
+		r.must(r.purgeOf(ref))
+		deletion := r.purgeOf(r.push(Ref{"app/web", tag}, 1))
+		deletion.GetUnpublish().Purge = false
+		r.must(deletion)
+		for rec := range r.Snapshot().Records() {
+			if IsPurge(rec) || !Tombstone(rec) {
+				t.Errorf("after a push to %s and its deletion: %v", tag, rec)
+			}
+		}
+	}
+}
+
 // A staged tag has one image at headquarters and another at the sites. Only a person knows which has leaked.
 func TestPurge_RefusesSeveralImages(t *testing.T) {
 	r := newRetained(t)

@@ -37,6 +37,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 		if out.Deleted = r.Target == nil; !out.Deleted {
 			out.Target, out.Referrers = r.Target, r.Referrers
 		}
+	} else if ExpiredBase(rec) != "" {
+		setExpiry(out, rec.PublishedAt)
 	}
 	out.History = nil
 	for _, d := range knownDigests(rec) {

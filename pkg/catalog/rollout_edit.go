@@ -128,6 +128,7 @@ func (e *edit) commit(first Ref) []Ref {
 			rec.RemovalTraceparent = ""
 			endPurge(rec)
 		}
+		reviveBase(held, rec)
 		e.keepOrder(held, rec)
 		rec.Revision = e.m.position.Revision + 1
 		rec.PublishedAt, rec.PublishedBy = e.m.now(), e.by

@@ -88,6 +88,9 @@ func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.
 func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t catalog.Target) error {
 	ref := catalog.RefOf(raw)
+	if base := catalog.ExpiredBase(raw); base == t.Descriptor.GetDigest() {
+		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
+	}
 	rec := &catalogv1.Record{
 		Repository: ref.Repository, Tag: ref.Tag, Target: t.Descriptor, Referrers: t.Referrers,
 		Revision: raw.GetRevision(), Traceparent: contentTrace(raw, t.Descriptor.GetDigest()),
