@@ -180,3 +180,50 @@ func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
 		must(t, c.gone("app/web:2"))
 	})
 }
+
+// warnings returns how many events of a site have a reason.
+func (s *site) warnings(reason string) int {
+	events, err := s.get("/api/v1/events")
+	must(s.t, err)
+	return strings.Count(events, `"`+reason+`"`)
+}
+
+// A site warns when its newest image goes, also if that has expired. A promotion onto an expired tag does not bring the old
+// image back, and does not wait for it. Only a rollback needs it.
+func TestExpiry_OfTheNewestImage(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
+			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps},
+			spec{name: "q", group: "hq/q", fake: true, extra: quickSweeps})
+		hq, p, q := sites["hq"], sites["p"], sites["q"]
+		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
+		old := hq.push("app/web:live", image(100, 1))
+		hq.quiet("app/web:live", old)
+		hq.retain("app/web:1", "app/web:live")
+		q.record("app/web:1", "expired")
+		q.record("app/web:live", "expired")
+		p.retain("app/web:1")
+		q.retain("app/web:live")
+		time.Sleep(25 * time.Second)
+		if got := [3]int{hq.warnings("NewestDeleted"), p.warnings("NewestDeleted"), q.warnings("NewestDeleted")}; got != [3]int{0, 0, 1} {
+			t.Errorf("hq, p and q have warned %v times", got)
+		}
+
+		hq.faulty.CollectGarbage()
+		q.faulty.CollectGarbage()
+		fresh := hq.push("app/web:2", image(100, 1))
+		r := hq.promote("app/web:2", "live", `{name: all, groups: ["**"], gates: {before: [{approval: {}}]}}`)
+		for _, g := range []string{"hq", "hq/p", "hq/q"} {
+			r.group(g, "staged")
+		}
+		time.Sleep(15 * time.Second)
+		must(t, errors.Join(hq.gone("app/web:live"), q.gone("app/web:live"), q.gone("app/web:"+old)))
+		p.shows("app/web:live", old)
+		r.steer("approve")
+		hq.quiet("app/web:live", fresh)
+		r.in("succeeded", 1)
+		p.faulty.CollectGarbage()
+		r.steer("rollback")
+		hq.quiet("app/web:live", old)
+	})
+}

@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
 // gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
@@ -42,7 +43,12 @@ func (k *Keeper) lapse(ctx context.Context, f *facts) error {
 // leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
 func (k *Keeper) leaveExpired(f *facts) error {
 	if f.ours == "" && f.state.Shows() {
-		return k.Refs.Lost(f.rec, f.since)
+		err := k.Refs.Lost(f.rec, f.since) // first, so that the last of an image's tags finds no other
+		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasAsNew(f.rec) {
+			k.warnDeleted(f, reconcile.Verdict{
+				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters"})
+		}
+		return err
 	}
 	if f.ours != "" && f.ours == catalog.TagDigest(f.rec) && !f.Unkept && (f.Distrusted || f.state.Base != f.ours ||
 		f.state.BaseRevision != f.rec.GetRevision()) {

@@ -5,6 +5,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -23,6 +24,18 @@ func (t *Table) Lost(rec *catalogv1.Record, since time.Time) error {
 	t.Written.Set()
 	t.Dismiss(ref, rec.GetRevision())
 	return nil
+}
+
+// HasAsNew reports whether a tag of this site has the image of a record, or a newer release of its repository.
+func (t *Table) HasAsNew(rec *catalogv1.Record) bool {
+	for other := range t.deps.Desired.Catalog().Releases(rec.GetRepository()) {
+		if catalog.CompareAge(other, rec) < 0 || desired.HasContent(other, catalog.TagDigest(rec)) {
+			if st, _ := t.Stored(catalog.RefOf(other)); st.Shows() {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // ForgetPruned removes the stored states of tags that are gone, and whose tombstones were pruned.
