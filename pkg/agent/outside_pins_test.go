@@ -253,3 +253,47 @@ func TestPins_Pushes(t *testing.T) {
 		})
 	}
 }
+
+// Headquarters has lost an expired image. Its pin brings back both kinds of signatures, and verify checks its hold.
+func TestPins_Expired(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
+			spec{name: "p", group: "hq/p", fake: true, extra: "scrub: {interval: 1m}\n"})
+		hq, p := sites["hq"], sites["p"]
+		img := image(100, 1)
+		referrer := registrytest.NewArtifact("application/x.sig", "signed", &img.Manifest)
+		digest := hq.pushByDigest("app/web", img)
+		hq.pushByDigest("app/web", referrer)
+		hq.quiet("app/web:1", hq.push("app/web:1", img))
+		signature := "app/web:" + catalog.SignatureTags(digest)[0]
+		signed := hq.push(signature, image(100, 1))
+		hq.quiet(signature, signed)
+		hq.retain("app/web:1", signature)
+		hq.record("app/web:1", "expired")
+		hq.record(signature, "expired")
+		for _, d := range []string{digest, referrer.Manifest.Digest, signed} {
+			hq.faulty.RemoveManifest("app/web", d)
+		}
+		hq.pinIDs(0, map[string]string{"app/web@" + digest: "pinned"})
+		hq.quiet("app/web@"+digest, digest)
+		hq.shows(signature, signed)
+		hq.intact("app/web", referrer.Manifest.Digest)
+
+		layer := registry.DigestOf(img.Blobs[len(img.Blobs)-1])
+		for _, s := range sites {
+			s.faulty.RemoveBlob(registry.HeldRepository, layer)
+		}
+		stream, err := hq.admin.Verify(t.Context(), &adminv1.VerifyRequest{Site: "hq", Repair: true})
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		if !errors.Is(err, io.EOF) {
+			t.Fatal(err)
+		}
+		hq.intact(registry.HeldRepository, digest)
+		eventually(t, "the scrub repairs the hold", func() error {
+			_, err := p.registry.StatBlob(t.Context(), registry.HeldRepository, layer)
+			return err
+		})
+	})
+}

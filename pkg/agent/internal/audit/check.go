@@ -167,7 +167,7 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 func (c *checker) checkAhead(ctx context.Context, raw, rec *catalogv1.Record) ([]local.Defect, error) {
 	l := &defects{ref: catalog.RefOf(raw), note: "; it should be here ahead of a release"}
 	for _, t := range catalog.Content(raw) {
-		if t.Descriptor.GetDigest() == catalog.TagDigest(rec) {
+		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(raw) {
 			continue
 		}
 		c.enter(c.site.Registry.PlaceOf(raw.GetRepository(), t.Descriptor.GetDigest()))

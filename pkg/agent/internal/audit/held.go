@@ -17,7 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// heldContent is content under a hold that no tag shows: undoing a deletion, or resolving a conflict, needs
+// heldContent is content under a hold: undoing a deletion, resolving a conflict, or repairing a pin needs
 // it. The content of records with releases is checked with those records instead.
 type heldContent struct {
 	// rec has the ref, the target and its referrers, and the revision for requesting them from other sites.
@@ -56,6 +56,9 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
 			holds := byRepo[repo][rec.GetTarget().GetDigest()]
 			if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
 				out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
+			}
+			if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
+				out = append(out, heldContent{rec: x.Desired.Project(rec), why: "it is held so that its pin can be repaired"})
 			}
 			for c := range snap.Conflicts(catalog.RefOf(rec)) {
 				if c.GetSite() == x.Config.Site && byRepo[repo][c.GetTarget().GetDigest()] {

@@ -3,7 +3,6 @@ package audit
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"golang.org/x/time/rate"
@@ -49,11 +48,7 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubItem {
 	w := &window{after: after, before: before, items: map[string]*scrubItem{}}
 	snap := x.Desired.Catalog()
-	walk := func(rec *catalogv1.Record, t catalog.Target) {
-		repo := rec.GetRepository()
-		if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
-			repo = x.Registry.PlaceOf(repo, t.Descriptor.GetDigest())
-		}
+	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
 		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 			w.add(digest, true, 0, repo) // even if it can't be read: then the check finds it missing
 			m, err := x.Content.ReadManifest(ctx, repo, digest)
@@ -75,7 +70,13 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 	for rec := range snap.Records() {
 		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
 			for _, t := range catalog.Content(rec) {
-				walk(rec, t)
+				repo := rec.GetRepository()
+				if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
+					repo = x.Registry.PlaceOf(repo, t.Descriptor.GetDigest())
+				}
+				if t.Descriptor.GetDigest() != catalog.ExpiredBase(rec) {
+					walk(rec, t, repo)
+				}
 			}
 		}
 		if ctx.Err() != nil {
@@ -87,7 +88,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
 	for _, h := range held {
-		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()})
+		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.place)
 	}
 	return w.first()
 }
@@ -104,7 +105,7 @@ type Scrubbing struct {
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
 func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	c, digest := w.A.newChecker(true, w.Pace), digests.FromHex(item.Digest)
-	held, err := w.heldWith(ctx, item)
+	held, err := w.A.listHeld(w.A.Desired.Catalog())
 	if err != nil {
 		w.A.Logger.Warn("listing held content failed", "error", err)
 	}
@@ -152,24 +153,13 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	return true
 }
 
-// heldWith returns the held content that contains a digest.
-func (w *Scrubbing) heldWith(ctx context.Context, item scrubItem) (out []heldContent, err error) {
-	all, err := w.A.listHeld(w.A.Desired.Catalog())
-	for _, h := range all {
-		if slices.Contains(item.repos, h.place) && w.A.Content.IsUnder(ctx, h.rec, digests.FromHex(item.Digest)) {
-			out = append(out, h)
-		}
-	}
-	return out, err
-}
-
 // repair delivers lost or damaged content again, and reports it in an event.
 func (w *Scrubbing) repair(
 	ctx context.Context, item scrubItem, digest string, faults map[string]*local.Fault, held []heldContent,
 ) error {
 	var diffs []local.Defect
 	for _, h := range held {
-		if t := faults[h.place]; t != nil {
+		if t := faults[h.place]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
 			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.manifest, digest, t, "; "+h.why))
 		}
 	}

@@ -178,7 +178,7 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 		if f, err = v.check.check(ctx, rec, v.req.GetTagsOnly()); err != nil {
 			return f, err
 		}
-		if !v.req.GetTagsOnly() && v.site.Desired.MayLack(v.site.Config.Site, raw) { // diff names every tag that differs
+		if !v.req.GetTagsOnly() && v.site.Desired.MayLack(v.site.Config.Site, rec) { // diff names every tag that differs
 			f.diffs = acceptExpired(f.diffs)
 		}
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {

@@ -27,13 +27,18 @@ import (
 func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	var had *catalogv1.Record
+	var referrers []*catalogv1.Descriptor // that had lists for the image
 	for rec := range snap.Repository(pin.Repository) {
-		for _, t := range catalog.Content(rec) {
-			if t.Descriptor.GetDigest() == digest && !catalog.Expired(rec) {
+		for _, t := range catalog.Images(rec) {
+			switch {
+			case t.Descriptor.GetDigest() != digest:
+			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
 				return t, nil
+			case len(t.Referrers) >= len(referrers):
+				had, referrers = rec, t.Referrers
 			}
 		}
-		if slices.Contains(images(rec), digest) {
+		if had == nil && slices.Contains(rec.GetHistory(), digest) {
 			had = rec
 		}
 	}
@@ -49,7 +54,13 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 		}
 	}
 	if image.Descriptor == nil && had != nil {
-		image = r.findBelow(ctx, had, digest)
+		image.Descriptor = r.findBelow(ctx, had, digest)
+	}
+	for _, d := range referrers {
+		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
+		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, had, d.GetDigest()) != nil {
+			image.Referrers = append(image.Referrers, d)
+		}
 	}
 	switch {
 	case image.Descriptor != nil:
@@ -112,9 +123,9 @@ func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (cat
 	return catalog.Target{Descriptor: found.GetTarget(), Referrers: found.GetReferrers()}, err
 }
 
-// findBelow returns an image that a record had, if the sites below still have all of it. Headquarters then fetches it
-// from there, like any content that it has lost.
-func (p *Pinner) findBelow(ctx context.Context, had *catalogv1.Record, digest string) (image catalog.Target) {
+// findBelow returns a root that a record had, or nil unless the sites below still have all of it. Headquarters then
+// fetches it from there, like any content that it has lost.
+func (p *Pinner) findBelow(ctx context.Context, had *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	repo := had.GetRepository()
 	purpose := &transferv1.Purpose{Repository: repo, Tag: had.GetTag(), Revision: had.GetRevision(), Root: digest}
 	get := func(ctx context.Context, d string) (registry.Manifest, error) {
@@ -123,21 +134,21 @@ func (p *Pinner) findBelow(ctx context.Context, had *catalogv1.Record, digest st
 	}
 	m, err := get(ctx, digest)
 	if err != nil {
-		return image
+		return nil
 	}
 	target := &catalogv1.Descriptor{MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content))}
 	closure, err := registry.PlatformSelector{}.Survey(ctx, get, target)
 	if err != nil {
-		return image
+		return nil
 	}
 	for _, b := range closure.Blobs {
 		found, _ := p.Sites.FindBelow(ctx, transfer.Request{Repository: repo, Tag: had.GetTag(), Revision: had.GetRevision(),
 			Root: digest, Digest: b.GetDigest(), Size: b.GetSize()})
 		if len(found) == 0 {
-			return image
+			return nil
 		}
 	}
-	return catalog.Target{Descriptor: target}
+	return target
 }
 
 // wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to: itself, or

@@ -113,7 +113,35 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 		rec, outcome, err = r.attempt(ctx, ref)
 		return rec, err
 	})
+	if err == nil {
+		r.reviveSignatures(ctx, rec)
+	}
 	return rec, outcome, r.Explainer.CallerError(ctx, ref, err)
+}
+
+// expiredSignatures returns the signatures and attestations of a pin's image that have expired.
+func expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record) (expired []*catalogv1.Record) {
+	for _, tag := range catalog.SignatureTags(pin.GetTarget().GetDigest()) {
+		if rec, _ := snap.Get(catalog.Ref{Repository: pin.GetRepository(), Tag: tag}); catalog.Expired(rec) {
+			expired = append(expired, rec)
+		}
+	}
+	return expired
+}
+
+// reviveSignatures publishes the expired signatures of a pin again, if a registry still has them. Note names the others.
+func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
+	snap := r.Node.Catalog()
+	for _, rec := range expiredSignatures(snap, pin) {
+		rec = r.Desired.Project(rec)
+		_, err := r.find(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
+		if err == nil {
+			_, err = r.Publisher.Undo(ctx, rec, r.actor)
+		}
+		if err != nil {
+			r.Logger.Warn("a signature of a pinned image stays expired", "ref", catalog.RefOf(rec).String(), "error", err)
+		}
+	}
 }
 
 func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
@@ -209,6 +237,10 @@ func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
 // Note returns what a person should know about the reach of a pin. It may be empty.
 func (p *Pinner) Note(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
+	if expired := expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
+		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
+			"pin the image again when all sites answer, or sign it again"
+	}
 	lacks := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
 	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacks) {
 		return ""
