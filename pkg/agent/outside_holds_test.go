@@ -11,6 +11,7 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -181,5 +182,38 @@ func testHoldsMove(t *testing.T) {
 	gd.holdsAre(registry.HeldRepository)
 	for _, d := range []string{digest, signature.Manifest.Digest} {
 		eventually(t, "its manifests go", func() error { return gd.gone(registry.HeldRepository + ":" + d) })
+	}
+}
+
+// TestHolds_QuotaAtAWave: when a later wave opens, the quota has room for only one of two images. No tag moves.
+func TestHolds_QuotaAtAWave(t *testing.T) { outside(t, testHoldsQuotaAtAWave) }
+
+func testHoldsQuotaAtAWave(t *testing.T) {
+	hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
+	hq.stage()
+	var refs []string
+	for _, ref := range []string{"prod/api:1", "prod/web:1"} {
+		digest := hq.push(ref, image(64<<10, 1))
+		hq.where(ref, "gd-a", inState("held"))
+		refs = append(refs, ref+"@"+digest)
+	}
+	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs, PlanName: "plan.yaml",
+		Plan: []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: plan}, spec: {waves: [{name: first, groups: [hq]},
+  {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
+	must(t, err)
+	p := promotion{hq, started.GetRollout().GetId()}
+	p.in("awaiting-approval", 1)
+	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
+	p.steer("approve")
+	p.until("the rollout names the quota", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), "quota") })
+	for _, ref := range []string{"prod/api:1", "prod/web:1"} {
+		if writes := gd.faulty.TagWrites(ref); len(writes) > 0 {
+			t.Errorf("%s has moved: %v", ref, writes)
+		}
+	}
+	gd.faulty.SetProject("prod", harbortest.Project{})
+	for _, ref := range refs {
+		ref, digest, _ := strings.Cut(ref, "@")
+		gd.shows(ref, digest)
 	}
 }

@@ -52,6 +52,13 @@ func purgeIs(state string, words ...string) func(view.Site) error {
 	}
 }
 
+// whySays checks the answer of why, and its fix.
+func (s *site) whySays(ref, at string, words ...string) {
+	s.t.Helper()
+	why, err := s.admin.Why(s.t.Context(), &adminv1.WhyRequest{Ref: ref, Site: at})
+	must(s.t, errors.Join(err, says(why.GetAnswer()+" "+why.GetMend(), words...)))
+}
+
 // The city is away during the purge, and the fix is pushed to the same tag before it returns. The province is frozen.
 func TestPurge(t *testing.T) {
 	outside(t, func(t *testing.T) {
@@ -80,7 +87,9 @@ func TestPurge(t *testing.T) {
 			t.Fatalf("purged %v", r)
 		}
 		hq.where("app/web:1", "gd", purgeIs(view.PurgeAwaitsGC))
+		hq.whySays("app/web:1", "gd", "its layers are still at gd", "run the garbage collection")
 		hq.where("app/web:1", "sz", purgeIs(view.PurgeWaits))
+		hq.whySays("app/web:1", "sz", "still at sz")
 		if _, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"}); err == nil || says(err.Error(), "purged") != nil {
 			t.Errorf("undo: %v", err)
 		}
@@ -90,6 +99,7 @@ func TestPurge(t *testing.T) {
 
 		for _, s := range sites {
 			hq.where(catalog.PinRef("app/web", leaked).String(), s.name, purgeIs(view.Purged))
+			hq.whySays("app/web@"+leaked, s.name, "nothing of it is left")
 			s.lacks("app/web", leaked, leaky.Manifest.Digest, sbom.Manifest.Digest)
 			if _, err := s.registry.StatBlob(t.Context(), "app/web", registry.DigestOf(secret)); !errors.Is(err, registry.ErrNotFound) {
 				t.Errorf("%s has the layer: %v", s.name, err)
@@ -121,12 +131,7 @@ func TestPurge_Obstacles(t *testing.T) {
 			t.Fatalf("purged %v", r)
 		}
 		hq.where("app/web:1", "gd", purgeIs(view.PurgeKept))
-		stillThere := func(reason string) {
-			t.Helper()
-			why, err := ask[view.Why](hq, "why?ref=app/web:1&site=gd")
-			must(t, errors.Join(err, says(why.Answer, "still at gd", reason)))
-		}
-		stillThere("another tag or a pin has it")
+		hq.whySays("app/web:1", "gd", "still at gd", "another tag or a pin has it", "app/web:latest")
 		gd.shows("app/web:latest", leaked)
 		w, err := ask[view.Where](hq, "where?ref=app/web:1")
 		must(t, errors.Join(err, says(strings.Join(w.Notes, "\n"), "NOT removed", "fanoutctl unpublish app/web:latest --purge")))
@@ -135,7 +140,7 @@ func TestPurge_Obstacles(t *testing.T) {
 		hq.quiet("app/web:latest", hq.push("app/web:latest", image(1000, 1)))
 		hq.lacks("app/web", leaked)
 		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web:mine"))
-		stillThere("app/web:mine")
+		hq.whySays("app/web:1", "gd", "still at gd", "app/web:mine", "delete these tags")
 		hq.treeSays("gd", "degraded", "a purged image is still here")
 
 		must(t, gd.registry.DeleteTag(t.Context(), "app/web", "mine"))

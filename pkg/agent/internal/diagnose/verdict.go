@@ -58,13 +58,37 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		return w.Overview.Refused(site)
 	}
 	w.compareShown(resp, raw)
-	w.addPurge(v.last(), raw)
 	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h.GetCloned() && last.GetState() != "witness" &&
 		last.GetState() != "unsubscribed" { // whichever agent has answered
 		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
 	}
 	v.judge()
+	if ref, h := catalog.RefOf(raw), overview.FindSite(view, resp.GetSite()); catalog.IsPurge(raw) && h != nil {
+		v.purged(w.Overview.SiteRef(w.Node.Health(ref), h, ref, raw), w.Overview.Purge(raw).GetKeptBy())
+	}
 	v.addUnpublished()
+}
+
+// purged replaces the answer about a deleted tag by the state of its purge, as where has it. While the tag is still there,
+// the answer already says what the purge waits for.
+func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
+	r := v.response
+	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && r.GetState() != "delivered" {
+		return
+	}
+	text := fmt.Sprintf("%s is purged, but still at %s: %s.", r.GetRef(), r.GetSite(),
+		cmp.Or(s.GetReason(), "the site has not reported the purge yet"))
+	r.State = s.GetState()
+	r.Answer, r.Mend = v.because(text, s.GetTrouble())
+	switch s.GetPurge() {
+	case view.Purged:
+		r.Answer = fmt.Sprintf("%s is purged, and nothing of it is left at %s.", r.GetRef(), r.GetSite())
+	case view.PurgeAwaitsGC:
+		r.Answer = fmt.Sprintf("%s is purged and can't be pulled, but its layers are still at %s.", r.GetRef(), r.GetSite())
+		r.Mend = "run the garbage collection of that registry; the embedded registry does so by itself"
+	case view.PurgeKept:
+		r.Mend = "purge what has the image, too: " + strings.Join(keptBy, ", ")
+	}
 }
 
 // compareShown compares what the site itself says that it shows with what headquarters published. A group on the route
@@ -75,22 +99,6 @@ func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
 	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
 		last.GetState() == "delivered" && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
 		w.showsOther(last)
-	}
-}
-
-// addPurge corrects the hop of a site that has deleted the tag of a purge, but still has the image.
-func (w *Why) addPurge(h *adminv1.WhyHop, raw *catalogv1.Record) {
-	if !catalog.IsPurge(raw) || h.GetState() != "delivered" {
-		return
-	}
-	ref := catalog.RefOf(raw)
-	health := w.Node.Health(ref)
-	site := overview.FindSite(health, h.GetSite())
-	if site == nil {
-		return
-	}
-	if s := w.Overview.SiteRef(health, site, ref, raw); s.GetPurge() != "" && s.GetState() != "delivered" {
-		h.State, h.Reason, h.Trouble = s.GetState(), s.GetReason(), cmp.Or(s.GetTrouble(), causes.New("", s.GetReason(), ""))
 	}
 }
 
