@@ -329,6 +329,9 @@ func (o *observer) site(
 	case p.GetState() == "drifted":
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
 			p.GetReason())
+	case p.GetState() == "failed" && failures >= failedAttempts && causes.Exact(p.GetTrouble()) == "quota":
+		// Harbor's own words are longer than a reason may be, and do not name the quota.
+		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p))
 	case p.GetState() == "failed" && failures >= failedAttempts:
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	}
