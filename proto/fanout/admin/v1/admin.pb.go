@@ -10,6 +10,7 @@ package adminv1
 
 import (
 	v1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	v12 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 	v11 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
@@ -394,7 +395,9 @@ type PublishRequest struct {
 	// agent finds no ref and returns INVALID_ARGUMENT.
 	ImageIds []string `protobuf:"bytes,30,rep,name=image_ids,json=imageIds,proto3" json:"image_ids,omitempty"`
 	// pin_for is how long the digest in ref, or those in image_ids, stay pinned at least. Absent: without an end.
-	PinFor        *durationpb.Duration `protobuf:"bytes,31,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`
+	PinFor *durationpb.Duration `protobuf:"bytes,31,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`
+	// urgent sends the image before all other content.
+	Urgent        bool `protobuf:"varint,40,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,6 +479,13 @@ func (x *PublishRequest) GetPinFor() *durationpb.Duration {
 		return x.PinFor
 	}
 	return nil
+}
+
+func (x *PublishRequest) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 // PublishResponse is the progress of a publish.
@@ -6987,8 +6997,10 @@ type StartRolloutRequest struct {
 	// despite_rollback is why images that were rolled back are promoted although a policy refuses that. Empty: they are
 	// refused.
 	DespiteRollback string `protobuf:"bytes,21,opt,name=despite_rollback,json=despiteRollback,proto3" json:"despite_rollback,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// urgent sends the images before all other content.
+	Urgent        bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartRolloutRequest) Reset() {
@@ -7103,6 +7115,13 @@ func (x *StartRolloutRequest) GetDespiteRollback() string {
 		return x.DespiteRollback
 	}
 	return ""
+}
+
+func (x *StartRolloutRequest) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 // StartRolloutResponse describes the new rollout or, with dry_run, what it would be.
@@ -9791,6 +9810,837 @@ func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
+// BudgetsRequest has no fields.
+type BudgetsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BudgetsRequest) Reset() {
+	*x = BudgetsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BudgetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BudgetsRequest) ProtoMessage() {}
+
+func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
+func (*BudgetsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+}
+
+// BudgetsResponse lists the budgets.
+type BudgetsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// budgets are in the order in which they are tried.
+	Budgets       []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BudgetsResponse) Reset() {
+	*x = BudgetsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BudgetsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BudgetsResponse) ProtoMessage() {}
+
+func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
+func (*BudgetsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *BudgetsResponse) GetBudgets() []*v1.Budget {
+	if x != nil {
+		return x.Budgets
+	}
+	return nil
+}
+
+// SetBudgetsRequest changes the budgets.
+type SetBudgetsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// budgets replace all budgets, unless upsert is set.
+	Budgets []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	// upsert replaces only the budgets with the same names, and appends the others.
+	Upsert bool `protobuf:"varint,2,opt,name=upsert,proto3" json:"upsert,omitempty"`
+	// remove names budgets to delete.
+	Remove        []string `protobuf:"bytes,3,rep,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetBudgetsRequest) Reset() {
+	*x = SetBudgetsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetBudgetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetBudgetsRequest) ProtoMessage() {}
+
+func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
+func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+}
+
+func (x *SetBudgetsRequest) GetBudgets() []*v1.Budget {
+	if x != nil {
+		return x.Budgets
+	}
+	return nil
+}
+
+func (x *SetBudgetsRequest) GetUpsert() bool {
+	if x != nil {
+		return x.Upsert
+	}
+	return false
+}
+
+func (x *SetBudgetsRequest) GetRemove() []string {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+// SetBudgetsResponse lists the budgets after the change.
+type SetBudgetsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// budgets are in the order in which they are tried.
+	Budgets []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	// warnings describe budgets that may not do what their author meant.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetBudgetsResponse) Reset() {
+	*x = SetBudgetsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetBudgetsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetBudgetsResponse) ProtoMessage() {}
+
+func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
+func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *SetBudgetsResponse) GetBudgets() []*v1.Budget {
+	if x != nil {
+		return x.Budgets
+	}
+	return nil
+}
+
+func (x *SetBudgetsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+// OverrideRateRequest sets or ends the override of a group.
+type OverrideRateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group. Empty: the agent's own.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// override replaces the current one. The agent sets its user. Absent: the current one ends.
+	Override      *v1.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverrideRateRequest) Reset() {
+	*x = OverrideRateRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverrideRateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverrideRateRequest) ProtoMessage() {}
+
+func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
+func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *OverrideRateRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *OverrideRateRequest) GetOverride() *v1.RateOverride {
+	if x != nil {
+		return x.Override
+	}
+	return nil
+}
+
+// OverrideRateResponse describes the override after the change.
+type OverrideRateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// override is absent if there is none.
+	Override      *v1.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverrideRateResponse) Reset() {
+	*x = OverrideRateResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverrideRateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverrideRateResponse) ProtoMessage() {}
+
+func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
+func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+}
+
+func (x *OverrideRateResponse) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *OverrideRateResponse) GetOverride() *v1.RateOverride {
+	if x != nil {
+		return x.Override
+	}
+	return nil
+}
+
+// LinksRequest selects links.
+type LinksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group limits the answer to the links of this group and of those below it. Empty: the agent's own group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// here asks only for the part that this agent has counted.
+	Here bool `protobuf:"varint,2,opt,name=here,proto3" json:"here,omitempty"`
+	// day asks for the samples of the last day.
+	Day           bool `protobuf:"varint,3,opt,name=day,proto3" json:"day,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinksRequest) Reset() {
+	*x = LinksRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinksRequest) ProtoMessage() {}
+
+func (x *LinksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
+func (*LinksRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+}
+
+func (x *LinksRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *LinksRequest) GetHere() bool {
+	if x != nil {
+		return x.Here
+	}
+	return false
+}
+
+func (x *LinksRequest) GetDay() bool {
+	if x != nil {
+		return x.Day
+	}
+	return false
+}
+
+// LinksResponse describes links.
+type LinksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// as_of is when the agent answered.
+	AsOf *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
+	// links are sorted by group.
+	Links []*Link `protobuf:"bytes,2,rep,name=links,proto3" json:"links,omitempty"`
+	// absent are the sites and groups that did not answer.
+	Absent        []*Absent `protobuf:"bytes,3,rep,name=absent,proto3" json:"absent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinksResponse) Reset() {
+	*x = LinksResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinksResponse) ProtoMessage() {}
+
+func (x *LinksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
+func (*LinksResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+}
+
+func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AsOf
+	}
+	return nil
+}
+
+func (x *LinksResponse) GetLinks() []*Link {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *LinksResponse) GetAbsent() []*Absent {
+	if x != nil {
+		return x.Absent
+	}
+	return nil
+}
+
+// Link is the link from a group's parent to the group. Headquarters has one without a parent, for its children.
+type Link struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// parent is the group that it is attached to.
+	Parent string `protobuf:"bytes,2,opt,name=parent,proto3" json:"parent,omitempty"`
+	// carrier is the member that fetches over the link.
+	Carrier string `protobuf:"bytes,3,opt,name=carrier,proto3" json:"carrier,omitempty"`
+	// rate is the rate at which bytes arrive now, in bits per second.
+	Rate int64 `protobuf:"varint,4,opt,name=rate,proto3" json:"rate,omitempty"`
+	// capacity is the rate at which the link was last seen full, in bits per second. 0: not known.
+	Capacity int64 `protobuf:"varint,5,opt,name=capacity,proto3" json:"capacity,omitempty"`
+	// budget is the limit of the link. Absent: it never has one.
+	Budget *LinkBudget `protobuf:"bytes,6,opt,name=budget,proto3" json:"budget,omitempty"`
+	// children is the limit of all links to the group's children together. Absent: they never have one.
+	Children *LinkBudget `protobuf:"bytes,7,opt,name=children,proto3" json:"children,omitempty"`
+	// backlog is the content that the group lacks, highest class first.
+	Backlog []*LinkBacklog `protobuf:"bytes,8,rep,name=backlog,proto3" json:"backlog,omitempty"`
+	// bytes_today have crossed the link in both directions since midnight.
+	BytesToday int64 `protobuf:"varint,9,opt,name=bytes_today,json=bytesToday,proto3" json:"bytes_today,omitempty"`
+	// bytes_month have crossed it since the first day of the month.
+	BytesMonth int64 `protobuf:"varint,10,opt,name=bytes_month,json=bytesMonth,proto3" json:"bytes_month,omitempty"`
+	// timezone is the zone in which days begin.
+	Timezone string `protobuf:"bytes,11,opt,name=timezone,proto3" json:"timezone,omitempty"`
+	// day has samples of the last 24 hours, oldest first.
+	Day []*LinkSample `protobuf:"bytes,12,rep,name=day,proto3" json:"day,omitempty"`
+	// unknown says why rates, backlog and bytes are not known. Empty: they are.
+	Unknown       string `protobuf:"bytes,13,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Link) Reset() {
+	*x = Link{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Link) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Link) ProtoMessage() {}
+
+func (x *Link) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Link.ProtoReflect.Descriptor instead.
+func (*Link) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+}
+
+func (x *Link) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Link) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
+}
+
+func (x *Link) GetCarrier() string {
+	if x != nil {
+		return x.Carrier
+	}
+	return ""
+}
+
+func (x *Link) GetRate() int64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *Link) GetCapacity() int64 {
+	if x != nil {
+		return x.Capacity
+	}
+	return 0
+}
+
+func (x *Link) GetBudget() *LinkBudget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
+func (x *Link) GetChildren() *LinkBudget {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+func (x *Link) GetBacklog() []*LinkBacklog {
+	if x != nil {
+		return x.Backlog
+	}
+	return nil
+}
+
+func (x *Link) GetBytesToday() int64 {
+	if x != nil {
+		return x.BytesToday
+	}
+	return 0
+}
+
+func (x *Link) GetBytesMonth() int64 {
+	if x != nil {
+		return x.BytesMonth
+	}
+	return 0
+}
+
+func (x *Link) GetTimezone() string {
+	if x != nil {
+		return x.Timezone
+	}
+	return ""
+}
+
+func (x *Link) GetDay() []*LinkSample {
+	if x != nil {
+		return x.Day
+	}
+	return nil
+}
+
+func (x *Link) GetUnknown() string {
+	if x != nil {
+		return x.Unknown
+	}
+	return ""
+}
+
+// LinkBudget is a limit now, and its next change.
+type LinkBudget struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is that of the budget. Empty: there is only an override or a limit in the configuration.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// rate is in bits per second. 0: no content passes. Negative: there is no limit now.
+	Rate int64 `protobuf:"varint,2,opt,name=rate,proto3" json:"rate,omitempty"`
+	// next_change is when the rate changes. Absent: never.
+	NextChange *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=next_change,json=nextChange,proto3" json:"next_change,omitempty"`
+	// next_rate is the rate from then on.
+	NextRate int64 `protobuf:"varint,4,opt,name=next_rate,json=nextRate,proto3" json:"next_rate,omitempty"`
+	// override applies now. Absent: none does.
+	Override *v1.RateOverride `protobuf:"bytes,5,opt,name=override,proto3" json:"override,omitempty"`
+	// urgent_exceeds means that the rate does not apply to urgent content.
+	UrgentExceeds bool `protobuf:"varint,6,opt,name=urgent_exceeds,json=urgentExceeds,proto3" json:"urgent_exceeds,omitempty"`
+	// configured is the carrier's limits.download or limits.upload, in bits per second. 0: none.
+	Configured    int64 `protobuf:"varint,7,opt,name=configured,proto3" json:"configured,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkBudget) Reset() {
+	*x = LinkBudget{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkBudget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkBudget) ProtoMessage() {}
+
+func (x *LinkBudget) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
+func (*LinkBudget) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+}
+
+func (x *LinkBudget) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LinkBudget) GetRate() int64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *LinkBudget) GetNextChange() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NextChange
+	}
+	return nil
+}
+
+func (x *LinkBudget) GetNextRate() int64 {
+	if x != nil {
+		return x.NextRate
+	}
+	return 0
+}
+
+func (x *LinkBudget) GetOverride() *v1.RateOverride {
+	if x != nil {
+		return x.Override
+	}
+	return nil
+}
+
+func (x *LinkBudget) GetUrgentExceeds() bool {
+	if x != nil {
+		return x.UrgentExceeds
+	}
+	return false
+}
+
+func (x *LinkBudget) GetConfigured() int64 {
+	if x != nil {
+		return x.Configured
+	}
+	return 0
+}
+
+// LinkBacklog is the content of one class that a group lacks.
+type LinkBacklog struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// priority is the class.
+	Priority v12.Priority `protobuf:"varint,1,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
+	// refs is the number of refs.
+	Refs uint64 `protobuf:"varint,2,opt,name=refs,proto3" json:"refs,omitempty"`
+	// bytes is the size of the content.
+	Bytes int64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// done_at is an estimate of when this class and those before it have arrived. Absent: not known, or never.
+	DoneAt        *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=done_at,json=doneAt,proto3" json:"done_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkBacklog) Reset() {
+	*x = LinkBacklog{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkBacklog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkBacklog) ProtoMessage() {}
+
+func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
+func (*LinkBacklog) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *LinkBacklog) GetPriority() v12.Priority {
+	if x != nil {
+		return x.Priority
+	}
+	return v12.Priority(0)
+}
+
+func (x *LinkBacklog) GetRefs() uint64 {
+	if x != nil {
+		return x.Refs
+	}
+	return 0
+}
+
+func (x *LinkBacklog) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *LinkBacklog) GetDoneAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DoneAt
+	}
+	return nil
+}
+
+// LinkSample is the use of a link during a quarter of an hour.
+type LinkSample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// start is when the quarter began.
+	Start *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	// bytes have arrived in it.
+	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// budget is the highest limit that applied in it, as in LinkBudget.rate.
+	Budget        int64 `protobuf:"varint,3,opt,name=budget,proto3" json:"budget,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkSample) Reset() {
+	*x = LinkSample{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkSample) ProtoMessage() {}
+
+func (x *LinkSample) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
+func (*LinkSample) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+}
+
+func (x *LinkSample) GetStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *LinkSample) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *LinkSample) GetBudget() int64 {
+	if x != nil {
+		return x.Budget
+	}
+	return 0
+}
+
 // Now describes what some waves show now.
 type VersionChange_Now struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9810,7 +10660,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9822,7 +10672,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9888,7 +10738,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9900,7 +10750,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9941,7 +10791,7 @@ var File_fanout_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"M\n" +
+	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"M\n" +
 	"\rUnusedRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
 	"\x04runs\x18\x02 \x03(\x04R\x04runs\x12\x12\n" +
@@ -9963,7 +10813,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x1a\n" +
 	"\baccepted\x18\x05 \x01(\bR\baccepted\x12\x14\n" +
 	"\x05asked\x18\x06 \x01(\bR\x05asked\x12\x14\n" +
-	"\x05shown\x18\a \x01(\tR\x05shown\"\xdb\x01\n" +
+	"\x05shown\x18\a \x01(\tR\x05shown\"\xf3\x01\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -9971,7 +10821,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\frepositories\x18\x1a \x03(\tR\frepositories\x12\x12\n" +
 	"\x04look\x18\x14 \x01(\tR\x04look\x12\x1b\n" +
 	"\timage_ids\x18\x1e \x03(\tR\bimageIds\x122\n" +
-	"\apin_for\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\"\xef\x04\n" +
+	"\apin_for\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\x12\x16\n" +
+	"\x06urgent\x18( \x01(\bR\x06urgent\"\xef\x04\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -10499,7 +11350,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04mend\x18\x04 \x01(\tR\x04mend\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xe5\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xfd\x02\n" +
 	"\x13StartRolloutRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\x12\x0e\n" +
@@ -10514,7 +11365,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"storedPlan\x128\n" +
 	"\arelease\x18\f \x01(\v2\x1e.fanout.catalog.v1.ReleaseFileR\arelease\x12\x14\n" +
 	"\x05again\x18\x14 \x01(\bR\x05again\x12)\n" +
-	"\x10despite_rollback\x18\x15 \x01(\tR\x0fdespiteRollback\"\x80\x03\n" +
+	"\x10despite_rollback\x18\x15 \x01(\tR\x0fdespiteRollback\x12\x16\n" +
+	"\x06urgent\x18\x1e \x01(\bR\x06urgent\"\x80\x03\n" +
 	"\x14StartRolloutResponse\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12<\n" +
@@ -10709,14 +11561,82 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x12DeleteTokenRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\"\x15\n" +
-	"\x13DeleteTokenResponse2\xd6\x1e\n" +
+	"\x13DeleteTokenResponse\"\x10\n" +
+	"\x0eBudgetsRequest\"F\n" +
+	"\x0fBudgetsResponse\x123\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"x\n" +
+	"\x11SetBudgetsRequest\x123\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12\x16\n" +
+	"\x06upsert\x18\x02 \x01(\bR\x06upsert\x12\x16\n" +
+	"\x06remove\x18\x03 \x03(\tR\x06remove\"e\n" +
+	"\x12SetBudgetsResponse\x123\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"h\n" +
+	"\x13OverrideRateRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12;\n" +
+	"\boverride\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\boverride\"i\n" +
+	"\x14OverrideRateResponse\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12;\n" +
+	"\boverride\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\boverride\"J\n" +
+	"\fLinksRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04here\x18\x02 \x01(\bR\x04here\x12\x10\n" +
+	"\x03day\x18\x03 \x01(\bR\x03day\"\x9e\x01\n" +
+	"\rLinksResponse\x12/\n" +
+	"\x05as_of\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x12+\n" +
+	"\x05links\x18\x02 \x03(\v2\x15.fanout.admin.v1.LinkR\x05links\x12/\n" +
+	"\x06absent\x18\x03 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\"\xcb\x03\n" +
+	"\x04Link\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x18\n" +
+	"\acarrier\x18\x03 \x01(\tR\acarrier\x12\x12\n" +
+	"\x04rate\x18\x04 \x01(\x03R\x04rate\x12\x1a\n" +
+	"\bcapacity\x18\x05 \x01(\x03R\bcapacity\x123\n" +
+	"\x06budget\x18\x06 \x01(\v2\x1b.fanout.admin.v1.LinkBudgetR\x06budget\x127\n" +
+	"\bchildren\x18\a \x01(\v2\x1b.fanout.admin.v1.LinkBudgetR\bchildren\x126\n" +
+	"\abacklog\x18\b \x03(\v2\x1c.fanout.admin.v1.LinkBacklogR\abacklog\x12\x1f\n" +
+	"\vbytes_today\x18\t \x01(\x03R\n" +
+	"bytesToday\x12\x1f\n" +
+	"\vbytes_month\x18\n" +
+	" \x01(\x03R\n" +
+	"bytesMonth\x12\x1a\n" +
+	"\btimezone\x18\v \x01(\tR\btimezone\x12-\n" +
+	"\x03day\x18\f \x03(\v2\x1b.fanout.admin.v1.LinkSampleR\x03day\x12\x18\n" +
+	"\aunknown\x18\r \x01(\tR\aunknown\"\x92\x02\n" +
+	"\n" +
+	"LinkBudget\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04rate\x18\x02 \x01(\x03R\x04rate\x12;\n" +
+	"\vnext_change\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"nextChange\x12\x1b\n" +
+	"\tnext_rate\x18\x04 \x01(\x03R\bnextRate\x12;\n" +
+	"\boverride\x18\x05 \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\boverride\x12%\n" +
+	"\x0eurgent_exceeds\x18\x06 \x01(\bR\rurgentExceeds\x12\x1e\n" +
+	"\n" +
+	"configured\x18\a \x01(\x03R\n" +
+	"configured\"\xa6\x01\n" +
+	"\vLinkBacklog\x128\n" +
+	"\bpriority\x18\x01 \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
+	"\x04refs\x18\x02 \x01(\x04R\x04refs\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x123\n" +
+	"\adone_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06doneAt\"l\n" +
+	"\n" +
+	"LinkSample\x120\n" +
+	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget2\xa0!\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
 	"\x05Where\x12\x1d.fanout.admin.v1.WhereRequest\x1a\x1e.fanout.admin.v1.WhereResponse0\x01\x12N\n" +
 	"\aPending\x12\x1f.fanout.admin.v1.PendingRequest\x1a .fanout.admin.v1.PendingResponse0\x01\x12@\n" +
 	"\x03Why\x12\x1b.fanout.admin.v1.WhyRequest\x1a\x1c.fanout.admin.v1.WhyResponse\x12@\n" +
-	"\x03Top\x12\x1b.fanout.admin.v1.TopRequest\x1a\x1c.fanout.admin.v1.TopResponse\x12O\n" +
+	"\x03Top\x12\x1b.fanout.admin.v1.TopRequest\x1a\x1c.fanout.admin.v1.TopResponse\x12F\n" +
+	"\x05Links\x12\x1d.fanout.admin.v1.LinksRequest\x1a\x1e.fanout.admin.v1.LinksResponse\x12L\n" +
+	"\aBudgets\x12\x1f.fanout.admin.v1.BudgetsRequest\x1a .fanout.admin.v1.BudgetsResponse\x12U\n" +
+	"\n" +
+	"SetBudgets\x12\".fanout.admin.v1.SetBudgetsRequest\x1a#.fanout.admin.v1.SetBudgetsResponse\x12[\n" +
+	"\fOverrideRate\x12$.fanout.admin.v1.OverrideRateRequest\x1a%.fanout.admin.v1.OverrideRateResponse\x12O\n" +
 	"\bDescribe\x12 .fanout.admin.v1.DescribeRequest\x1a!.fanout.admin.v1.DescribeResponse\x12K\n" +
 	"\x06Images\x12\x1e.fanout.admin.v1.ImagesRequest\x1a\x1f.fanout.admin.v1.ImagesResponse0\x01\x12K\n" +
 	"\x06Events\x12\x1e.fanout.admin.v1.EventsRequest\x1a\x1f.fanout.admin.v1.EventsResponse0\x01\x12L\n" +
@@ -10772,7 +11692,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 139)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*UnusedRequest)(nil),             // 0: fanout.admin.v1.UnusedRequest
 	(*UnusedResponse)(nil),            // 1: fanout.admin.v1.UnusedResponse
@@ -10896,275 +11816,315 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*TokensResponse)(nil),            // 119: fanout.admin.v1.TokensResponse
 	(*DeleteTokenRequest)(nil),        // 120: fanout.admin.v1.DeleteTokenRequest
 	(*DeleteTokenResponse)(nil),       // 121: fanout.admin.v1.DeleteTokenResponse
-	nil,                               // 122: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 123: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 124: fanout.admin.v1.VersionChange.Now
-	nil,                               // 125: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 126: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*durationpb.Duration)(nil),       // 127: google.protobuf.Duration
-	(*v1.Descriptor)(nil),             // 128: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 129: google.protobuf.Timestamp
-	(*v11.CutOff)(nil),                // 130: fanout.tree.v1.CutOff
-	(*v11.PendingRef)(nil),            // 131: fanout.tree.v1.PendingRef
-	(*v11.UnreadRegistry)(nil),        // 132: fanout.tree.v1.UnreadRegistry
-	(*v1.Freeze)(nil),                 // 133: fanout.catalog.v1.Freeze
-	(*v11.Disk)(nil),                  // 134: fanout.tree.v1.Disk
-	(*v11.Trouble)(nil),               // 135: fanout.tree.v1.Trouble
-	(*v11.Shadow)(nil),                // 136: fanout.tree.v1.Shadow
-	(*v11.RegistryName)(nil),          // 137: fanout.tree.v1.RegistryName
-	(*v11.BlobProgress)(nil),          // 138: fanout.tree.v1.BlobProgress
-	(*v1.Scope)(nil),                  // 139: fanout.catalog.v1.Scope
-	(*v1.Record)(nil),                 // 140: fanout.catalog.v1.Record
-	(*v1.Rollout)(nil),                // 141: fanout.catalog.v1.Rollout
-	(*v1.Policy)(nil),                 // 142: fanout.catalog.v1.Policy
-	(*v1.GroupSettings)(nil),          // 143: fanout.catalog.v1.GroupSettings
-	(*v1.KeepRule)(nil),               // 144: fanout.catalog.v1.KeepRule
-	(*v1.ReleaseFile)(nil),            // 145: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 146: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 147: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 148: fanout.catalog.v1.FreezeException
-	(*v1.JoinToken)(nil),              // 149: fanout.catalog.v1.JoinToken
+	(*BudgetsRequest)(nil),            // 122: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),           // 123: fanout.admin.v1.BudgetsResponse
+	(*SetBudgetsRequest)(nil),         // 124: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 125: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 126: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 127: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 128: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 129: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 130: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 131: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 132: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 133: fanout.admin.v1.LinkSample
+	nil,                               // 134: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 135: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 136: fanout.admin.v1.VersionChange.Now
+	nil,                               // 137: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 138: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*durationpb.Duration)(nil),       // 139: google.protobuf.Duration
+	(*v1.Descriptor)(nil),             // 140: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 141: google.protobuf.Timestamp
+	(*v11.CutOff)(nil),                // 142: fanout.tree.v1.CutOff
+	(*v11.PendingRef)(nil),            // 143: fanout.tree.v1.PendingRef
+	(*v11.UnreadRegistry)(nil),        // 144: fanout.tree.v1.UnreadRegistry
+	(*v1.Freeze)(nil),                 // 145: fanout.catalog.v1.Freeze
+	(*v11.Disk)(nil),                  // 146: fanout.tree.v1.Disk
+	(*v11.Trouble)(nil),               // 147: fanout.tree.v1.Trouble
+	(*v11.Shadow)(nil),                // 148: fanout.tree.v1.Shadow
+	(*v11.RegistryName)(nil),          // 149: fanout.tree.v1.RegistryName
+	(*v11.BlobProgress)(nil),          // 150: fanout.tree.v1.BlobProgress
+	(*v1.Scope)(nil),                  // 151: fanout.catalog.v1.Scope
+	(*v1.Record)(nil),                 // 152: fanout.catalog.v1.Record
+	(*v1.Rollout)(nil),                // 153: fanout.catalog.v1.Rollout
+	(*v1.Policy)(nil),                 // 154: fanout.catalog.v1.Policy
+	(*v1.GroupSettings)(nil),          // 155: fanout.catalog.v1.GroupSettings
+	(*v1.KeepRule)(nil),               // 156: fanout.catalog.v1.KeepRule
+	(*v1.ReleaseFile)(nil),            // 157: fanout.catalog.v1.ReleaseFile
+	(*v1.StoredPlan)(nil),             // 158: fanout.catalog.v1.StoredPlan
+	(*v1.Access)(nil),                 // 159: fanout.catalog.v1.Access
+	(*v1.FreezeException)(nil),        // 160: fanout.catalog.v1.FreezeException
+	(*v1.JoinToken)(nil),              // 161: fanout.catalog.v1.JoinToken
+	(*v1.Budget)(nil),                 // 162: fanout.catalog.v1.Budget
+	(*v1.RateOverride)(nil),           // 163: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 164: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	127, // 1: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	139, // 1: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	13,  // 2: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	128, // 3: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	128, // 4: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	129, // 5: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	129, // 6: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	140, // 3: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	140, // 4: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	141, // 5: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	141, // 6: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	9,   // 7: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	130, // 8: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	131, // 9: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	132, // 10: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	129, // 11: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	142, // 8: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	143, // 9: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	144, // 10: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	141, // 11: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	10,  // 12: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	129, // 13: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	122, // 14: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	133, // 15: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	129, // 16: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	129, // 17: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	134, // 18: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	134, // 19: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	129, // 20: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	129, // 21: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	135, // 22: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	129, // 23: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	136, // 24: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	137, // 25: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	129, // 26: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	129, // 27: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	141, // 13: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	134, // 14: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	145, // 15: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	141, // 16: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	141, // 17: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	146, // 18: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	146, // 19: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	141, // 20: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	141, // 21: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	147, // 22: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	141, // 23: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	148, // 24: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	149, // 25: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	141, // 26: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	141, // 27: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 28: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	130, // 29: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	131, // 30: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	132, // 31: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	129, // 32: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	129, // 33: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	135, // 34: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	129, // 35: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	142, // 29: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	143, // 30: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	144, // 31: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	141, // 32: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	141, // 33: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	147, // 34: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	141, // 35: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	16,  // 36: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	13,  // 37: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	135, // 38: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	129, // 39: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	147, // 38: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	141, // 39: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	19,  // 40: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	131, // 41: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	129, // 42: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	129, // 43: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	135, // 44: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	138, // 45: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	129, // 46: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	129, // 47: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	143, // 41: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	141, // 42: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	141, // 43: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	147, // 44: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	150, // 45: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	141, // 46: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	141, // 47: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	20,  // 48: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	129, // 49: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	129, // 50: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	141, // 49: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	141, // 50: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	23,  // 51: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	24,  // 52: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	129, // 53: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	129, // 54: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	141, // 53: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	141, // 54: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	9,   // 55: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	139, // 56: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	151, // 56: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	9,   // 57: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	15,  // 58: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	140, // 59: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	152, // 59: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	13,  // 60: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	44,  // 61: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	141, // 62: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	142, // 63: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	153, // 62: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	154, // 63: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	30,  // 64: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	33,  // 65: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	23,  // 66: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	140, // 67: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	143, // 68: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	144, // 69: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	129, // 70: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	129, // 71: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	129, // 72: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	129, // 73: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	152, // 67: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	155, // 68: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	156, // 69: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	141, // 70: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	141, // 71: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	141, // 72: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	141, // 73: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
 	33,  // 74: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	129, // 75: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	129, // 76: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	129, // 77: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	141, // 75: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	141, // 76: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	141, // 77: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	37,  // 78: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	85,  // 79: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	44,  // 80: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	45,  // 81: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	45,  // 82: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	129, // 83: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	141, // 83: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	45,  // 84: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	129, // 85: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	141, // 85: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	50,  // 86: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	129, // 87: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	141, // 87: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	33,  // 88: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	33,  // 89: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	143, // 90: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	139, // 91: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	139, // 92: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	139, // 93: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	155, // 90: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	151, // 91: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	151, // 92: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	151, // 93: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	73,  // 94: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	74,  // 95: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	75,  // 96: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	76,  // 97: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	79,  // 98: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	123, // 99: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	145, // 100: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	141, // 101: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	135, // 99: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	157, // 100: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	153, // 101: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	86,  // 102: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	84,  // 103: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	85,  // 104: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	82,  // 105: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	129, // 106: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	141, // 106: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	83,  // 107: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	124, // 108: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	129, // 109: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	136, // 108: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	141, // 109: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	79,  // 110: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
 	88,  // 111: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	79,  // 112: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	141, // 113: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	129, // 114: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	153, // 113: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	141, // 114: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
 	92,  // 115: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	125, // 116: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	137, // 116: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	13,  // 117: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	141, // 118: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	142, // 119: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	142, // 120: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	142, // 121: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	146, // 122: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	146, // 123: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	147, // 124: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	147, // 125: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	147, // 126: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	129, // 127: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	129, // 128: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	129, // 129: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	148, // 130: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	133, // 131: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	126, // 132: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	127, // 133: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	149, // 134: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	149, // 135: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	83,  // 136: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	129, // 137: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 138: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	7,   // 139: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	11,  // 140: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	14,  // 141: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	17,  // 142: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	21,  // 143: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	25,  // 144: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	27,  // 145: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	29,  // 146: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	31,  // 147: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	34,  // 148: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	36,  // 149: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	38,  // 150: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	40,  // 151: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	42,  // 152: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	46,  // 153: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	48,  // 154: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	51,  // 155: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	53,  // 156: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	55,  // 157: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	57,  // 158: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	61,  // 159: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	59,  // 160: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	63,  // 161: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	65,  // 162: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	67,  // 163: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	80,  // 164: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	90,  // 165: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	93,  // 166: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	95,  // 167: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	97,  // 168: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	99,  // 169: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	101, // 170: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	103, // 171: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	106, // 172: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	108, // 173: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	112, // 174: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	114, // 175: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	116, // 176: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	118, // 177: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	120, // 178: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	110, // 179: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	69,  // 180: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	71,  // 181: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	77,  // 182: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	87,  // 183: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	2,   // 184: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 185: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	6,   // 186: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	8,   // 187: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	12,  // 188: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	15,  // 189: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	18,  // 190: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	22,  // 191: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	26,  // 192: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	28,  // 193: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	30,  // 194: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	32,  // 195: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	35,  // 196: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	37,  // 197: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	39,  // 198: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	41,  // 199: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	43,  // 200: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	47,  // 201: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	49,  // 202: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	52,  // 203: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	54,  // 204: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	56,  // 205: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	58,  // 206: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	62,  // 207: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	60,  // 208: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	64,  // 209: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	66,  // 210: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	68,  // 211: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	81,  // 212: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	91,  // 213: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	94,  // 214: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	96,  // 215: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	98,  // 216: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	100, // 217: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	102, // 218: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	104, // 219: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	107, // 220: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	109, // 221: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	113, // 222: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	115, // 223: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	117, // 224: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	119, // 225: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	121, // 226: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	111, // 227: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	70,  // 228: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	72,  // 229: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	78,  // 230: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 231: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	3,   // 232: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 233: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	186, // [186:234] is the sub-list for method output_type
-	138, // [138:186] is the sub-list for method input_type
-	138, // [138:138] is the sub-list for extension type_name
-	138, // [138:138] is the sub-list for extension extendee
-	0,   // [0:138] is the sub-list for field type_name
+	153, // 118: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	154, // 119: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	154, // 120: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	154, // 121: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	158, // 122: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	158, // 123: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	159, // 124: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	159, // 125: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	159, // 126: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	141, // 127: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	141, // 128: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	141, // 129: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	160, // 130: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	145, // 131: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	138, // 132: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	139, // 133: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	161, // 134: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	161, // 135: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	162, // 136: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	162, // 137: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	162, // 138: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	163, // 139: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	163, // 140: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	141, // 141: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	130, // 142: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	24,  // 143: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	131, // 144: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	131, // 145: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	132, // 146: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	133, // 147: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	141, // 148: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	163, // 149: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	164, // 150: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	141, // 151: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	141, // 152: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	83,  // 153: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	141, // 154: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 155: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 156: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 157: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 158: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 159: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 160: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	128, // 161: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	122, // 162: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	124, // 163: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	126, // 164: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	25,  // 165: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 166: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 167: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 168: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 169: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 170: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 171: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	40,  // 172: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	42,  // 173: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	46,  // 174: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	48,  // 175: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	51,  // 176: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	53,  // 177: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	55,  // 178: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	57,  // 179: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	61,  // 180: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	59,  // 181: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	63,  // 182: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	65,  // 183: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	67,  // 184: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	80,  // 185: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	90,  // 186: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	93,  // 187: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	95,  // 188: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	97,  // 189: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	99,  // 190: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	101, // 191: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	103, // 192: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	106, // 193: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	108, // 194: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	112, // 195: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	114, // 196: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	116, // 197: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	118, // 198: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	120, // 199: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	110, // 200: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	69,  // 201: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	71,  // 202: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	77,  // 203: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	87,  // 204: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	2,   // 205: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 206: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 207: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 208: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 209: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 210: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 211: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 212: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	129, // 213: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	123, // 214: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	125, // 215: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	127, // 216: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	26,  // 217: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 218: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 219: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 220: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 221: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 222: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 223: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	41,  // 224: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	43,  // 225: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	47,  // 226: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	49,  // 227: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	52,  // 228: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	54,  // 229: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	56,  // 230: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	58,  // 231: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	62,  // 232: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	60,  // 233: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	64,  // 234: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	66,  // 235: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	68,  // 236: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	81,  // 237: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	91,  // 238: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	94,  // 239: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	96,  // 240: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	98,  // 241: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	100, // 242: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	102, // 243: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	104, // 244: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	107, // 245: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	109, // 246: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	113, // 247: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	115, // 248: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	117, // 249: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	119, // 250: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	121, // 251: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	111, // 252: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	70,  // 253: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	72,  // 254: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	78,  // 255: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 256: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	3,   // 257: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 258: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	207, // [207:259] is the sub-list for method output_type
+	155, // [155:207] is the sub-list for method input_type
+	155, // [155:155] is the sub-list for extension type_name
+	155, // [155:155] is the sub-list for extension extendee
+	0,   // [0:155] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -11184,7 +12144,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   127,
+			NumMessages:   139,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,10 @@ const (
 	AdminService_Pending_FullMethodName          = "/fanout.admin.v1.AdminService/Pending"
 	AdminService_Why_FullMethodName              = "/fanout.admin.v1.AdminService/Why"
 	AdminService_Top_FullMethodName              = "/fanout.admin.v1.AdminService/Top"
+	AdminService_Links_FullMethodName            = "/fanout.admin.v1.AdminService/Links"
+	AdminService_Budgets_FullMethodName          = "/fanout.admin.v1.AdminService/Budgets"
+	AdminService_SetBudgets_FullMethodName       = "/fanout.admin.v1.AdminService/SetBudgets"
+	AdminService_OverrideRate_FullMethodName     = "/fanout.admin.v1.AdminService/OverrideRate"
 	AdminService_Describe_FullMethodName         = "/fanout.admin.v1.AdminService/Describe"
 	AdminService_Images_FullMethodName           = "/fanout.admin.v1.AdminService/Images"
 	AdminService_Events_FullMethodName           = "/fanout.admin.v1.AdminService/Events"
@@ -103,6 +107,14 @@ type AdminServiceClient interface {
 	// Top lists the transfers in progress at the agent's group and below. It asks the agents now. The list is
 	// bounded; the response also names the sites and groups that did not answer.
 	Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error)
+	// Links describes the link of each group at and below the agent's group to its parent. It asks the agents now.
+	Links(ctx context.Context, in *LinksRequest, opts ...grpc.CallOption) (*LinksResponse, error)
+	// Budgets returns the budgets of links.
+	Budgets(ctx context.Context, in *BudgetsRequest, opts ...grpc.CallOption) (*BudgetsResponse, error)
+	// SetBudgets changes the budgets of links, at headquarters.
+	SetBudgets(ctx context.Context, in *SetBudgetsRequest, opts ...grpc.CallOption) (*SetBudgetsResponse, error)
+	// OverrideRate replaces the budget of one group's link for some time. It needs no contact with headquarters.
+	OverrideRate(ctx context.Context, in *OverrideRateRequest, opts ...grpc.CallOption) (*OverrideRateResponse, error)
 	// Describe returns everything that is known about a group, a site or a ref.
 	Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
 	// Images streams the records of the catalog, sorted by ref.
@@ -325,6 +337,46 @@ func (c *adminServiceClient) Top(ctx context.Context, in *TopRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopResponse)
 	err := c.cc.Invoke(ctx, AdminService_Top_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Links(ctx context.Context, in *LinksRequest, opts ...grpc.CallOption) (*LinksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LinksResponse)
+	err := c.cc.Invoke(ctx, AdminService_Links_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Budgets(ctx context.Context, in *BudgetsRequest, opts ...grpc.CallOption) (*BudgetsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BudgetsResponse)
+	err := c.cc.Invoke(ctx, AdminService_Budgets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) SetBudgets(ctx context.Context, in *SetBudgetsRequest, opts ...grpc.CallOption) (*SetBudgetsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetBudgetsResponse)
+	err := c.cc.Invoke(ctx, AdminService_SetBudgets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) OverrideRate(ctx context.Context, in *OverrideRateRequest, opts ...grpc.CallOption) (*OverrideRateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OverrideRateResponse)
+	err := c.cc.Invoke(ctx, AdminService_OverrideRate_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -849,6 +901,14 @@ type AdminServiceServer interface {
 	// Top lists the transfers in progress at the agent's group and below. It asks the agents now. The list is
 	// bounded; the response also names the sites and groups that did not answer.
 	Top(context.Context, *TopRequest) (*TopResponse, error)
+	// Links describes the link of each group at and below the agent's group to its parent. It asks the agents now.
+	Links(context.Context, *LinksRequest) (*LinksResponse, error)
+	// Budgets returns the budgets of links.
+	Budgets(context.Context, *BudgetsRequest) (*BudgetsResponse, error)
+	// SetBudgets changes the budgets of links, at headquarters.
+	SetBudgets(context.Context, *SetBudgetsRequest) (*SetBudgetsResponse, error)
+	// OverrideRate replaces the budget of one group's link for some time. It needs no contact with headquarters.
+	OverrideRate(context.Context, *OverrideRateRequest) (*OverrideRateResponse, error)
 	// Describe returns everything that is known about a group, a site or a ref.
 	Describe(context.Context, *DescribeRequest) (*DescribeResponse, error)
 	// Images streams the records of the catalog, sorted by ref.
@@ -998,6 +1058,18 @@ func (UnimplementedAdminServiceServer) Why(context.Context, *WhyRequest) (*WhyRe
 }
 func (UnimplementedAdminServiceServer) Top(context.Context, *TopRequest) (*TopResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Top not implemented")
+}
+func (UnimplementedAdminServiceServer) Links(context.Context, *LinksRequest) (*LinksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Links not implemented")
+}
+func (UnimplementedAdminServiceServer) Budgets(context.Context, *BudgetsRequest) (*BudgetsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Budgets not implemented")
+}
+func (UnimplementedAdminServiceServer) SetBudgets(context.Context, *SetBudgetsRequest) (*SetBudgetsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetBudgets not implemented")
+}
+func (UnimplementedAdminServiceServer) OverrideRate(context.Context, *OverrideRateRequest) (*OverrideRateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OverrideRate not implemented")
 }
 func (UnimplementedAdminServiceServer) Describe(context.Context, *DescribeRequest) (*DescribeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Describe not implemented")
@@ -1222,6 +1294,78 @@ func _AdminService_Top_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Top(ctx, req.(*TopRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Links_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LinksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Links(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Links_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Links(ctx, req.(*LinksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Budgets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BudgetsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Budgets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Budgets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Budgets(ctx, req.(*BudgetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_SetBudgets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetBudgetsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).SetBudgets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_SetBudgets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).SetBudgets(ctx, req.(*SetBudgetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_OverrideRate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OverrideRateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).OverrideRate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_OverrideRate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).OverrideRate(ctx, req.(*OverrideRateRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1936,6 +2080,22 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Top",
 			Handler:    _AdminService_Top_Handler,
+		},
+		{
+			MethodName: "Links",
+			Handler:    _AdminService_Links_Handler,
+		},
+		{
+			MethodName: "Budgets",
+			Handler:    _AdminService_Budgets_Handler,
+		},
+		{
+			MethodName: "SetBudgets",
+			Handler:    _AdminService_SetBudgets_Handler,
+		},
+		{
+			MethodName: "OverrideRate",
+			Handler:    _AdminService_OverrideRate_Handler,
 		},
 		{
 			MethodName: "Describe",

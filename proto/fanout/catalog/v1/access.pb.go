@@ -52,7 +52,10 @@ type Access struct {
 	// people are those who have several names, or a name like that of somebody else. Only headquarters has them, since
 	// only headquarters approves rollouts. The state machine doesn't use them, and members that don't know this field
 	// keep it.
-	People        []*Person `protobuf:"bytes,40,rep,name=people,proto3" json:"people,omitempty"`
+	People []*Person `protobuf:"bytes,40,rep,name=people,proto3" json:"people,omitempty"`
+	// budgets limit the rates of links. The first one that selects a group applies. SetBudgets changes them. They are
+	// not signed, and members that don't know this field keep it.
+	Budgets       []*Budget `protobuf:"bytes,50,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -167,6 +170,13 @@ func (x *Access) GetAuthority() *Authority {
 func (x *Access) GetPeople() []*Person {
 	if x != nil {
 		return x.People
+	}
+	return nil
+}
+
+func (x *Access) GetBudgets() []*Budget {
+	if x != nil {
+		return x.Budgets
 	}
 	return nil
 }
@@ -934,7 +944,7 @@ var File_fanout_catalog_v1_access_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8\x04\n" +
+	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xed\x04\n" +
 	"\x06Access\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12<\n" +
 	"\bbindings\x18\x02 \x03(\v2 .fanout.catalog.v1.AccessBindingR\bbindings\x120\n" +
@@ -949,7 +959,8 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12?\n" +
 	"\vrevocations\x18\x1e \x03(\v2\x1d.fanout.catalog.v1.RevocationR\vrevocations\x12:\n" +
 	"\tauthority\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.AuthorityR\tauthority\x121\n" +
-	"\x06people\x18( \x03(\v2\x19.fanout.catalog.v1.PersonR\x06people\"\x1e\n" +
+	"\x06people\x18( \x03(\v2\x19.fanout.catalog.v1.PersonR\x06people\x123\n" +
+	"\abudgets\x182 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\x1e\n" +
 	"\x06Person\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"X\n" +
 	"\n" +
@@ -1032,6 +1043,7 @@ var file_fanout_catalog_v1_access_proto_goTypes = []any{
 	(*SetAccess)(nil),             // 12: fanout.catalog.v1.SetAccess
 	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
 	(*Signature)(nil),             // 14: fanout.catalog.v1.Signature
+	(*Budget)(nil),                // 15: fanout.catalog.v1.Budget
 }
 var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
 	10, // 0: fanout.catalog.v1.Access.bindings:type_name -> fanout.catalog.v1.AccessBinding
@@ -1041,20 +1053,21 @@ var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
 	2,  // 4: fanout.catalog.v1.Access.revocations:type_name -> fanout.catalog.v1.Revocation
 	3,  // 5: fanout.catalog.v1.Access.authority:type_name -> fanout.catalog.v1.Authority
 	1,  // 6: fanout.catalog.v1.Access.people:type_name -> fanout.catalog.v1.Person
-	13, // 7: fanout.catalog.v1.Revocation.at:type_name -> google.protobuf.Timestamp
-	13, // 8: fanout.catalog.v1.Authority.changed_at:type_name -> google.protobuf.Timestamp
-	13, // 9: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
-	13, // 10: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
-	13, // 11: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
-	4,  // 12: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
-	2,  // 13: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
-	3,  // 14: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
-	0,  // 15: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	15, // 7: fanout.catalog.v1.Access.budgets:type_name -> fanout.catalog.v1.Budget
+	13, // 8: fanout.catalog.v1.Revocation.at:type_name -> google.protobuf.Timestamp
+	13, // 9: fanout.catalog.v1.Authority.changed_at:type_name -> google.protobuf.Timestamp
+	13, // 10: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
+	13, // 11: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
+	13, // 12: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
+	4,  // 13: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
+	2,  // 14: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
+	3,  // 15: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
+	0,  // 16: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_access_proto_init() }
@@ -1062,6 +1075,7 @@ func file_fanout_catalog_v1_access_proto_init() {
 	if File_fanout_catalog_v1_access_proto != nil {
 		return
 	}
+	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

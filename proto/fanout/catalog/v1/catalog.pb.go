@@ -508,7 +508,10 @@ type Lifecycle struct {
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	// indexes list the children of the record's targets that are indexes, so that the signatures of a child can
 	// follow its index. The children of an index without an entry are not known.
-	Indexes       []*Index `protobuf:"bytes,10,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	Indexes []*Index `protobuf:"bytes,10,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	// urgent_until is the time until which the content of the record goes before all other content. Absent: it is not
+	// urgent.
+	UrgentUntil   *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=urgent_until,json=urgentUntil,proto3" json:"urgent_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -574,6 +577,13 @@ func (x *Lifecycle) GetPinnedUntil() *timestamppb.Timestamp {
 func (x *Lifecycle) GetIndexes() []*Index {
 	if x != nil {
 		return x.Indexes
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetUrgentUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UrgentUntil
 	}
 	return nil
 }
@@ -1683,6 +1693,8 @@ type Change struct {
 	//	*Change_SetPlan
 	//	*Change_AddFreezeException
 	//	*Change_Expire
+	//	*Change_SetBudgets
+	//	*Change_SetRateOverride
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2031,6 +2043,24 @@ func (x *Change) GetExpire() *Expire {
 	return nil
 }
 
+func (x *Change) GetSetBudgets() *SetBudgets {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_SetBudgets); ok {
+			return x.SetBudgets
+		}
+	}
+	return nil
+}
+
+func (x *Change) GetSetRateOverride() *SetRateOverride {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_SetRateOverride); ok {
+			return x.SetRateOverride
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -2206,6 +2236,16 @@ type Change_Expire struct {
 	Expire *Expire `protobuf:"bytes,80,opt,name=expire,proto3,oneof"`
 }
 
+type Change_SetBudgets struct {
+	// set_budgets replaces the budgets of links, at headquarters.
+	SetBudgets *SetBudgets `protobuf:"bytes,100,opt,name=set_budgets,json=setBudgets,proto3,oneof"`
+}
+
+type Change_SetRateOverride struct {
+	// set_rate_override replaces the budget of this group's link for some time, or ends that.
+	SetRateOverride *SetRateOverride `protobuf:"bytes,101,opt,name=set_rate_override,json=setRateOverride,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -2273,6 +2313,10 @@ func (*Change_SetPlan) isChange_Kind() {}
 func (*Change_AddFreezeException) isChange_Kind() {}
 
 func (*Change_Expire) isChange_Kind() {}
+
+func (*Change_SetBudgets) isChange_Kind() {}
+
+func (*Change_SetRateOverride) isChange_Kind() {}
 
 // ReplaceRecords replaces records that this group can't verify by those that its parent has now. Not at
 // headquarters. It requires feature level 2.
@@ -2505,7 +2549,9 @@ type Publish struct {
 	// children are the digests of the manifests under the target, if it is an index. Feature level 5.
 	Children []string `protobuf:"bytes,30,rep,name=children,proto3" json:"children,omitempty"`
 	// pin says how long and where a digest is pinned. The tag must be that of a pin. Feature level 5.
-	Pin           *Pin `protobuf:"bytes,40,opt,name=pin,proto3" json:"pin,omitempty"`
+	Pin *Pin `protobuf:"bytes,40,opt,name=pin,proto3" json:"pin,omitempty"`
+	// urgent makes the record urgent for some days, also if it has this target already.
+	Urgent        bool `protobuf:"varint,50,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2636,6 +2682,13 @@ func (x *Publish) GetPin() *Pin {
 		return x.Pin
 	}
 	return nil
+}
+
+func (x *Publish) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 // Pin is what a publish asks of a pin. It never shortens a pin, and never takes it from a group.
@@ -4417,7 +4470,9 @@ type SnapshotHeader struct {
 	Archived []*ArchivedRollout `protobuf:"bytes,72,rep,name=archived,proto3" json:"archived,omitempty"`
 	// undone are images that were rolled back by rollouts that are no longer stored whole, oldest first. Headquarters only.
 	// Feature level 3.
-	Undone        []*UndoneImage `protobuf:"bytes,73,rep,name=undone,proto3" json:"undone,omitempty"`
+	Undone []*UndoneImage `protobuf:"bytes,73,rep,name=undone,proto3" json:"undone,omitempty"`
+	// rate_override replaces the budget of this group's link. Absent: none.
+	RateOverride  *RateOverride `protobuf:"bytes,100,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4616,6 +4671,13 @@ func (x *SnapshotHeader) GetArchived() []*ArchivedRollout {
 func (x *SnapshotHeader) GetUndone() []*UndoneImage {
 	if x != nil {
 		return x.Undone
+	}
+	return nil
+}
+
+func (x *SnapshotHeader) GetRateOverride() *RateOverride {
+	if x != nil {
+		return x.RateOverride
 	}
 	return nil
 }
@@ -5470,7 +5532,9 @@ type Rollout struct {
 	Undone *Undone `protobuf:"bytes,21,opt,name=undone,proto3" json:"undone,omitempty"`
 	// unchanged are refs that were promoted together with the items, but which all groups showed already. The rollout
 	// neither holds them nor takes them back. If there are no items, it ends at once.
-	Unchanged     []*RolloutItem `protobuf:"bytes,22,rep,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged []*RolloutItem `protobuf:"bytes,22,rep,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// urgent makes the records that the rollout changes urgent.
+	Urgent        bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5650,6 +5714,13 @@ func (x *Rollout) GetUnchanged() []*RolloutItem {
 		return x.Unchanged
 	}
 	return nil
+}
+
+func (x *Rollout) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 // RolloutItem is a ref that the rollout changes.
@@ -8068,7 +8139,7 @@ var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
+	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
 	"\n" +
 	"Descriptor\x12\x1d\n" +
 	"\n" +
@@ -8098,7 +8169,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\x8c\x02\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xcb\x02\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
@@ -8107,7 +8178,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06purged\x18\x03 \x03(\tR\x06purged\x12=\n" +
 	"\fpinned_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x122\n" +
 	"\aindexes\x18\n" +
-	" \x03(\v2\x18.fanout.catalog.v1.IndexR\aindexes\";\n" +
+	" \x03(\v2\x18.fanout.catalog.v1.IndexR\aindexes\x12=\n" +
+	"\furgent_until\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vurgentUntil\";\n" +
 	"\x05Index\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
 	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +
@@ -8185,7 +8257,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\achanges\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12\x14\n" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\x8c\x12\n" +
+	" \x01(\tR\bchecksum\"\xa0\x13\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -8224,7 +8296,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x0farchive_rollout\x18F \x01(\v2!.fanout.catalog.v1.ArchiveRolloutH\x00R\x0earchiveRollout\x127\n" +
 	"\bset_plan\x18G \x01(\v2\x1a.fanout.catalog.v1.SetPlanH\x00R\asetPlan\x12V\n" +
 	"\x14add_freeze_exception\x18H \x01(\v2\".fanout.catalog.v1.FreezeExceptionH\x00R\x12addFreezeException\x123\n" +
-	"\x06expire\x18P \x01(\v2\x19.fanout.catalog.v1.ExpireH\x00R\x06expireB\x06\n" +
+	"\x06expire\x18P \x01(\v2\x19.fanout.catalog.v1.ExpireH\x00R\x06expire\x12@\n" +
+	"\vset_budgets\x18d \x01(\v2\x1d.fanout.catalog.v1.SetBudgetsH\x00R\n" +
+	"setBudgets\x12P\n" +
+	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverrideB\x06\n" +
 	"\x04kind\"L\n" +
 	"\x0eReplaceRecords\x12:\n" +
 	"\arecords\x18\x01 \x03(\v2 .fanout.catalog.v1.ReplaceRecordR\arecords\"Z\n" +
@@ -8234,7 +8309,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"\x1d\n" +
 	"\x05Found\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x87\x04\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x9f\x04\n" +
 	"\aPublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -8253,7 +8328,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x12\x1a\n" +
 	"\bchildren\x18\x1e \x03(\tR\bchildren\x12(\n" +
-	"\x03pin\x18( \x01(\v2\x16.fanout.catalog.v1.PinR\x03pin\"n\n" +
+	"\x03pin\x18( \x01(\v2\x16.fanout.catalog.v1.PinR\x03pin\x12\x16\n" +
+	"\x06urgent\x182 \x01(\bR\x06urgent\"n\n" +
 	"\x03Pin\x120\n" +
 	"\x05until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\x1d\n" +
@@ -8385,7 +8461,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bdeletion\x18\b \x01(\v2\x1b.fanout.catalog.v1.DeletionH\x00R\bdeletion\x126\n" +
 	"\arollout\x18\x14 \x01(\v2\x1a.fanout.catalog.v1.RolloutH\x00R\arollout\x12@\n" +
 	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchivedB\x06\n" +
-	"\x04kind\"\xe1\b\n" +
+	"\x04kind\"\xa7\t\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -8411,7 +8487,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05plans\x18F \x03(\v2\x1d.fanout.catalog.v1.StoredPlanR\x05plans\x127\n" +
 	"\breleased\x18G \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12>\n" +
 	"\barchived\x18H \x03(\v2\".fanout.catalog.v1.ArchivedRolloutR\barchived\x126\n" +
-	"\x06undone\x18I \x03(\v2\x1e.fanout.catalog.v1.UndoneImageR\x06undone\" \n" +
+	"\x06undone\x18I \x03(\v2\x1e.fanout.catalog.v1.UndoneImageR\x06undone\x12D\n" +
+	"\rrate_override\x18d \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\" \n" +
 	"\n" +
 	"ResyncSeen\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\"?\n" +
@@ -8478,7 +8555,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vrolled_back\x18\n" +
 	" \x01(\tR\n" +
 	"rolledBack\x12\x1a\n" +
-	"\bapproval\x18\v \x01(\tR\bapproval\"\xc6\x06\n" +
+	"\bapproval\x18\v \x01(\tR\bapproval\"\xde\x06\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x124\n" +
 	"\x05items\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\x05items\x12+\n" +
@@ -8501,7 +8578,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vtraceparent\x18\x12 \x01(\tR\vtraceparent\x128\n" +
 	"\arelease\x18\x14 \x01(\v2\x1e.fanout.catalog.v1.ReleaseFileR\arelease\x121\n" +
 	"\x06undone\x18\x15 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12<\n" +
-	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\"\x88\x03\n" +
+	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\x12\x16\n" +
+	"\x06urgent\x18\x1e \x01(\bR\x06urgent\"\x88\x03\n" +
 	"\vRolloutItem\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -8848,8 +8926,11 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*UseToken)(nil),              // 97: fanout.catalog.v1.UseToken
 	(*SetRevocation)(nil),         // 98: fanout.catalog.v1.SetRevocation
 	(*SetAuthority)(nil),          // 99: fanout.catalog.v1.SetAuthority
-	(*Access)(nil),                // 100: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 101: fanout.catalog.v1.JoinToken
+	(*SetBudgets)(nil),            // 100: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 101: fanout.catalog.v1.SetRateOverride
+	(*Access)(nil),                // 102: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 103: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 104: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
@@ -8864,192 +8945,196 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	91,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
 	91,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	6,   // 12: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	9,   // 13: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	10,  // 14: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	9,   // 15: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	8,   // 16: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	88,  // 17: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	8,   // 18: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	15,  // 19: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	16,  // 20: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	92,  // 21: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	89,  // 22: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	12,  // 23: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 24: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	11,  // 25: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	91,  // 26: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	20,  // 27: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	24,  // 28: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	25,  // 29: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	27,  // 30: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	28,  // 31: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	31,  // 32: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	32,  // 33: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	33,  // 34: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	34,  // 35: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	35,  // 36: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	36,  // 37: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	38,  // 38: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	39,  // 39: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	44,  // 40: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	45,  // 41: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	41,  // 42: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	43,  // 43: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	72,  // 44: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	73,  // 45: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	74,  // 46: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	82,  // 47: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	86,  // 48: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	87,  // 49: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	23,  // 50: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	94,  // 51: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	21,  // 52: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	95,  // 53: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	96,  // 54: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	97,  // 55: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	98,  // 56: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	99,  // 57: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	79,  // 58: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	81,  // 59: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	84,  // 60: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	42,  // 61: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	22,  // 62: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 63: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 64: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 65: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 66: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	91,  // 67: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	26,  // 68: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	91,  // 69: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	2,   // 70: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 71: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 72: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 73: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	12,  // 74: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 75: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	12,  // 76: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 77: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	12,  // 78: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 79: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	14,  // 80: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 81: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 82: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 83: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	91,  // 84: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	91,  // 85: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	37,  // 86: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	91,  // 87: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 88: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	17,  // 89: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 90: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	58,  // 91: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	57,  // 92: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	83,  // 93: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	62,  // 94: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	47,  // 95: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 96: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	13,  // 97: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	17,  // 98: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	49,  // 99: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	48,  // 100: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	37,  // 101: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	40,  // 102: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	58,  // 103: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	78,  // 104: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 105: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 106: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	91,  // 107: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	14,  // 108: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 109: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	57,  // 110: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	83,  // 111: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	83,  // 112: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	29,  // 113: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	30,  // 114: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	100, // 115: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	101, // 116: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	80,  // 117: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	62,  // 118: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	78,  // 119: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	64,  // 120: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	51,  // 121: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	92,  // 122: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	52,  // 123: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	52,  // 124: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	55,  // 125: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	92,  // 126: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	90,  // 127: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	53,  // 128: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	54,  // 129: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	92,  // 130: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	92,  // 131: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 132: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 133: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	92,  // 134: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	59,  // 135: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	50,  // 136: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	65,  // 137: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	69,  // 138: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	91,  // 139: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	91,  // 140: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	71,  // 141: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	61,  // 142: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	63,  // 143: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	59,  // 144: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 145: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 146: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	60,  // 147: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 148: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	91,  // 149: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	61,  // 150: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	91,  // 151: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	91,  // 152: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	66,  // 153: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	63,  // 154: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	91,  // 155: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	91,  // 156: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	92,  // 157: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	67,  // 158: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	66,  // 159: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	91,  // 160: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	92,  // 161: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	92,  // 162: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	91,  // 163: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	68,  // 164: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	91,  // 165: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	91,  // 166: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	91,  // 167: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	92,  // 168: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	70,  // 169: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	91,  // 170: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	91,  // 171: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	91,  // 172: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 173: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	58,  // 174: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	76,  // 175: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	77,  // 176: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	92,  // 177: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	75,  // 178: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	92,  // 179: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	68,  // 180: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	91,  // 181: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	78,  // 182: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	91,  // 183: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	57,  // 184: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	57,  // 185: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	91,  // 186: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	91,  // 187: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	84,  // 188: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	91,  // 189: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	85,  // 190: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	83,  // 191: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	83,  // 192: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	193, // [193:193] is the sub-list for method output_type
-	193, // [193:193] is the sub-list for method input_type
-	193, // [193:193] is the sub-list for extension type_name
-	193, // [193:193] is the sub-list for extension extendee
-	0,   // [0:193] is the sub-list for field type_name
+	91,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	6,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	9,   // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	10,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	9,   // 16: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	8,   // 17: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	88,  // 18: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	8,   // 19: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	15,  // 20: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	16,  // 21: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	92,  // 22: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	89,  // 23: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	12,  // 24: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 25: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	11,  // 26: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	91,  // 27: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	20,  // 28: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	24,  // 29: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	25,  // 30: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	27,  // 31: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	28,  // 32: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	31,  // 33: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	32,  // 34: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	33,  // 35: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	34,  // 36: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	35,  // 37: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	36,  // 38: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	38,  // 39: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	39,  // 40: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	44,  // 41: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	45,  // 42: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	41,  // 43: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	43,  // 44: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	72,  // 45: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	73,  // 46: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	74,  // 47: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	82,  // 48: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	86,  // 49: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	87,  // 50: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	23,  // 51: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	94,  // 52: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	21,  // 53: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	95,  // 54: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	96,  // 55: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	97,  // 56: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	98,  // 57: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	99,  // 58: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	79,  // 59: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	81,  // 60: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	84,  // 61: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	42,  // 62: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	100, // 63: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	101, // 64: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	22,  // 65: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 66: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 67: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 68: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	91,  // 69: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	91,  // 70: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	26,  // 71: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	91,  // 72: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	2,   // 73: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 74: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 75: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 76: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	12,  // 77: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 78: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	12,  // 79: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 80: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	12,  // 81: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 82: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	14,  // 83: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 84: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 85: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	91,  // 86: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	91,  // 87: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	91,  // 88: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	37,  // 89: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	91,  // 90: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 91: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	17,  // 92: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 93: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	58,  // 94: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	57,  // 95: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	83,  // 96: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	62,  // 97: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	47,  // 98: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 99: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	13,  // 100: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	17,  // 101: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	49,  // 102: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	48,  // 103: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	37,  // 104: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	40,  // 105: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	58,  // 106: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	78,  // 107: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 108: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 109: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	91,  // 110: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	14,  // 111: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	12,  // 112: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	57,  // 113: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	83,  // 114: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	83,  // 115: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	29,  // 116: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	30,  // 117: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	102, // 118: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	103, // 119: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	80,  // 120: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	62,  // 121: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	78,  // 122: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	64,  // 123: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	104, // 124: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	51,  // 125: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	92,  // 126: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	52,  // 127: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	52,  // 128: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	55,  // 129: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	92,  // 130: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	90,  // 131: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	53,  // 132: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	54,  // 133: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	92,  // 134: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	92,  // 135: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 136: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 137: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	92,  // 138: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	59,  // 139: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	50,  // 140: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	65,  // 141: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	69,  // 142: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	91,  // 143: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	91,  // 144: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	71,  // 145: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	61,  // 146: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	63,  // 147: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	59,  // 148: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 149: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 150: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	60,  // 151: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 152: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	91,  // 153: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	61,  // 154: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	91,  // 155: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	91,  // 156: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	66,  // 157: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	63,  // 158: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	91,  // 159: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	91,  // 160: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	92,  // 161: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	67,  // 162: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	66,  // 163: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	91,  // 164: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	92,  // 165: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	92,  // 166: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	91,  // 167: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	68,  // 168: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	91,  // 169: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	91,  // 170: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	91,  // 171: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	92,  // 172: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	70,  // 173: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	91,  // 174: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	91,  // 175: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	91,  // 176: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 177: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	58,  // 178: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	76,  // 179: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	77,  // 180: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	92,  // 181: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	75,  // 182: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	92,  // 183: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	68,  // 184: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	91,  // 185: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	78,  // 186: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	91,  // 187: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	57,  // 188: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	57,  // 189: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	91,  // 190: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	91,  // 191: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	84,  // 192: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	91,  // 193: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	85,  // 194: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	83,  // 195: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	83,  // 196: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	197, // [197:197] is the sub-list for method output_type
+	197, // [197:197] is the sub-list for method input_type
+	197, // [197:197] is the sub-list for extension type_name
+	197, // [197:197] is the sub-list for extension extendee
+	0,   // [0:197] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -9058,6 +9143,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		return
 	}
 	file_fanout_catalog_v1_access_proto_init()
+	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
 	file_fanout_catalog_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{
 		(*Change_Found)(nil),
@@ -9094,6 +9180,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetPlan)(nil),
 		(*Change_AddFreezeException)(nil),
 		(*Change_Expire)(nil),
+		(*Change_SetBudgets)(nil),
+		(*Change_SetRateOverride)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{

@@ -23,6 +23,67 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Priority is a class of work. Content of a higher class crosses a link first.
+type Priority int32
+
+const (
+	// PRIORITY_UNSPECIFIED comes from an older agent.
+	Priority_PRIORITY_UNSPECIFIED Priority = 0
+	// PRIORITY_BACKLOG fills a site that is new, was away or has lost content.
+	Priority_PRIORITY_BACKLOG Priority = 1
+	// PRIORITY_PUSH is an image that was pushed while the site was following the catalog.
+	Priority_PRIORITY_PUSH Priority = 2
+	// PRIORITY_ROLLOUT is an image that a recent rollout releases.
+	Priority_PRIORITY_ROLLOUT Priority = 3
+	// PRIORITY_URGENT is an image that was published or promoted as urgent.
+	Priority_PRIORITY_URGENT Priority = 4
+)
+
+// Enum value maps for Priority.
+var (
+	Priority_name = map[int32]string{
+		0: "PRIORITY_UNSPECIFIED",
+		1: "PRIORITY_BACKLOG",
+		2: "PRIORITY_PUSH",
+		3: "PRIORITY_ROLLOUT",
+		4: "PRIORITY_URGENT",
+	}
+	Priority_value = map[string]int32{
+		"PRIORITY_UNSPECIFIED": 0,
+		"PRIORITY_BACKLOG":     1,
+		"PRIORITY_PUSH":        2,
+		"PRIORITY_ROLLOUT":     3,
+		"PRIORITY_URGENT":      4,
+	}
+)
+
+func (x Priority) Enum() *Priority {
+	p := new(Priority)
+	*p = x
+	return p
+}
+
+func (x Priority) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Priority) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_transfer_v1_transfer_proto_enumTypes[0].Descriptor()
+}
+
+func (Priority) Type() protoreflect.EnumType {
+	return &file_fanout_transfer_v1_transfer_proto_enumTypes[0]
+}
+
+func (x Priority) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Priority.Descriptor instead.
+func (Priority) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{0}
+}
+
 // Purpose identifies the record for which content is requested. It determines what the caller may read, and
 // from which repository of a registry the content is read.
 type Purpose struct {
@@ -176,6 +237,11 @@ type FetchRequest struct {
 	Suspect bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	// report_waiting allows responses that have only the field waiting.
 	ReportWaiting bool `protobuf:"varint,9,opt,name=report_waiting,json=reportWaiting,proto3" json:"report_waiting,omitempty"`
+	// priority is the class of the work for which the caller needs the blob. A server treats it as urgent only if its
+	// own record is.
+	Priority Priority `protobuf:"varint,10,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
+	// left is how many bytes of the whole image the caller lacks. 0: not known.
+	Left          int64 `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -273,6 +339,20 @@ func (x *FetchRequest) GetReportWaiting() bool {
 	return false
 }
 
+func (x *FetchRequest) GetPriority() Priority {
+	if x != nil {
+		return x.Priority
+	}
+	return Priority_PRIORITY_UNSPECIFIED
+}
+
+func (x *FetchRequest) GetLeft() int64 {
+	if x != nil {
+		return x.Left
+	}
+	return 0
+}
+
 // FetchResponse contains the next bytes of the blob.
 type FetchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -283,7 +363,8 @@ type FetchResponse struct {
 	// crc32c is the CRC-32C (Castagnoli) of data. It detects corruption in transit before the whole blob is
 	// hashed.
 	Crc32C uint32 `protobuf:"varint,3,opt,name=crc32c,proto3" json:"crc32c,omitempty"`
-	// waiting means that the server is still fetching the next bytes itself. It repeats this every ten seconds.
+	// waiting means that the server is still fetching the next bytes itself, or that they wait for a limit. It
+	// repeats this every ten seconds.
 	Waiting       bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -849,7 +930,7 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x04root\x18\x04 \x01(\tR\x04root\"2\n" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"\xb9\x02\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\"\x87\x03\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -859,7 +940,10 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x06length\x18\x06 \x01(\x03R\x06length\x12!\n" +
 	"\fread_through\x18\a \x01(\bR\vreadThrough\x12\x18\n" +
 	"\asuspect\x18\b \x01(\bR\asuspect\x12%\n" +
-	"\x0ereport_waiting\x18\t \x01(\bR\rreportWaiting\"m\n" +
+	"\x0ereport_waiting\x18\t \x01(\bR\rreportWaiting\x128\n" +
+	"\bpriority\x18\n" +
+	" \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
+	"\x04left\x18\v \x01(\x03R\x04left\"m\n" +
 	"\rFetchResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
@@ -900,7 +984,13 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\acontent\x18\x03 \x01(\fR\acontent\"6\n" +
 	"\fOlderVersion\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind2\x89\x03\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind*x\n" +
+	"\bPriority\x12\x18\n" +
+	"\x14PRIORITY_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10PRIORITY_BACKLOG\x10\x01\x12\x11\n" +
+	"\rPRIORITY_PUSH\x10\x02\x12\x14\n" +
+	"\x10PRIORITY_ROLLOUT\x10\x03\x12\x13\n" +
+	"\x0fPRIORITY_URGENT\x10\x042\x89\x03\n" +
 	"\x0fTransferService\x12N\n" +
 	"\x05Fetch\x12 .fanout.transfer.v1.FetchRequest\x1a!.fanout.transfer.v1.FetchResponse0\x01\x12^\n" +
 	"\vFindMissing\x12&.fanout.transfer.v1.FindMissingRequest\x1a'.fanout.transfer.v1.FindMissingResponse\x12Z\n" +
@@ -919,45 +1009,48 @@ func file_fanout_transfer_v1_transfer_proto_rawDescGZIP() []byte {
 	return file_fanout_transfer_v1_transfer_proto_rawDescData
 }
 
+var file_fanout_transfer_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_fanout_transfer_v1_transfer_proto_goTypes = []any{
-	(*Purpose)(nil),                 // 0: fanout.transfer.v1.Purpose
-	(*Caller)(nil),                  // 1: fanout.transfer.v1.Caller
-	(*FetchRequest)(nil),            // 2: fanout.transfer.v1.FetchRequest
-	(*FetchResponse)(nil),           // 3: fanout.transfer.v1.FetchResponse
-	(*FindMissingRequest)(nil),      // 4: fanout.transfer.v1.FindMissingRequest
-	(*FindMissingResponse)(nil),     // 5: fanout.transfer.v1.FindMissingResponse
-	(*ManifestsRequest)(nil),        // 6: fanout.transfer.v1.ManifestsRequest
-	(*ManifestsResponse)(nil),       // 7: fanout.transfer.v1.ManifestsResponse
-	(*DescribeProjectRequest)(nil),  // 8: fanout.transfer.v1.DescribeProjectRequest
-	(*DescribeProjectResponse)(nil), // 9: fanout.transfer.v1.DescribeProjectResponse
-	(*Manifest)(nil),                // 10: fanout.transfer.v1.Manifest
-	(*OlderVersion)(nil),            // 11: fanout.transfer.v1.OlderVersion
-	nil,                             // 12: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	(Priority)(0),                   // 0: fanout.transfer.v1.Priority
+	(*Purpose)(nil),                 // 1: fanout.transfer.v1.Purpose
+	(*Caller)(nil),                  // 2: fanout.transfer.v1.Caller
+	(*FetchRequest)(nil),            // 3: fanout.transfer.v1.FetchRequest
+	(*FetchResponse)(nil),           // 4: fanout.transfer.v1.FetchResponse
+	(*FindMissingRequest)(nil),      // 5: fanout.transfer.v1.FindMissingRequest
+	(*FindMissingResponse)(nil),     // 6: fanout.transfer.v1.FindMissingResponse
+	(*ManifestsRequest)(nil),        // 7: fanout.transfer.v1.ManifestsRequest
+	(*ManifestsResponse)(nil),       // 8: fanout.transfer.v1.ManifestsResponse
+	(*DescribeProjectRequest)(nil),  // 9: fanout.transfer.v1.DescribeProjectRequest
+	(*DescribeProjectResponse)(nil), // 10: fanout.transfer.v1.DescribeProjectResponse
+	(*Manifest)(nil),                // 11: fanout.transfer.v1.Manifest
+	(*OlderVersion)(nil),            // 12: fanout.transfer.v1.OlderVersion
+	nil,                             // 13: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
 }
 var file_fanout_transfer_v1_transfer_proto_depIdxs = []int32{
-	1,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
-	0,  // 1: fanout.transfer.v1.FetchRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	1,  // 2: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
-	0,  // 3: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	1,  // 4: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
-	0,  // 5: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	10, // 6: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
-	1,  // 7: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
-	12, // 8: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
-	2,  // 9: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
-	4,  // 10: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
-	6,  // 11: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
-	8,  // 12: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
-	3,  // 13: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
-	5,  // 14: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
-	7,  // 15: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
-	9,  // 16: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
-	13, // [13:17] is the sub-list for method output_type
-	9,  // [9:13] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	2,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 1: fanout.transfer.v1.FetchRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	0,  // 2: fanout.transfer.v1.FetchRequest.priority:type_name -> fanout.transfer.v1.Priority
+	2,  // 3: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 4: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	2,  // 5: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 6: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	11, // 7: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
+	2,  // 8: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
+	13, // 9: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	3,  // 10: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
+	5,  // 11: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
+	7,  // 12: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
+	9,  // 13: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
+	4,  // 14: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
+	6,  // 15: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
+	8,  // 16: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
+	10, // 17: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
+	14, // [14:18] is the sub-list for method output_type
+	10, // [10:14] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_fanout_transfer_v1_transfer_proto_init() }
@@ -970,13 +1063,14 @@ func file_fanout_transfer_v1_transfer_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_transfer_v1_transfer_proto_rawDesc), len(file_fanout_transfer_v1_transfer_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_fanout_transfer_v1_transfer_proto_goTypes,
 		DependencyIndexes: file_fanout_transfer_v1_transfer_proto_depIdxs,
+		EnumInfos:         file_fanout_transfer_v1_transfer_proto_enumTypes,
 		MessageInfos:      file_fanout_transfer_v1_transfer_proto_msgTypes,
 	}.Build()
 	File_fanout_transfer_v1_transfer_proto = out.File

@@ -14,6 +14,7 @@ import (
 	v11 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -624,7 +625,9 @@ type Hello struct {
 	// fabric_address is the address that the child group's leader advertises.
 	FabricAddress string `protobuf:"bytes,32,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
 	// cloned is what the last heartbeat of an earlier stream said, for a leader that was just elected.
-	Cloned        string `protobuf:"bytes,33,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	Cloned string `protobuf:"bytes,33,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	// rests means that the child understands Heartbeat.next, so heartbeats may slow down while nothing happens.
+	Rests         bool `protobuf:"varint,40,opt,name=rests,proto3" json:"rests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -741,6 +744,13 @@ func (x *Hello) GetCloned() string {
 		return x.Cloned
 	}
 	return ""
+}
+
+func (x *Hello) GetRests() bool {
+	if x != nil {
+		return x.Rests
+	}
+	return false
 }
 
 // Ack reports what the child group has committed to its raft log.
@@ -1360,7 +1370,9 @@ type Heartbeat struct {
 	// number grows with each heartbeat that this leader sends to any child in its term.
 	Number uint64 `protobuf:"varint,60,opt,name=number,proto3" json:"number,omitempty"`
 	// cloned describes the agents that each claim to lead the child group. Empty: there is only one.
-	Cloned        string `protobuf:"bytes,61,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	Cloned string `protobuf:"bytes,61,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	// next is the longest time until the next heartbeat. Absent: heartbeats come at their usual rate.
+	Next          *durationpb.Duration `protobuf:"bytes,70,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1463,6 +1475,13 @@ func (x *Heartbeat) GetCloned() string {
 		return x.Cloned
 	}
 	return ""
+}
+
+func (x *Heartbeat) GetNext() *durationpb.Duration {
+	if x != nil {
+		return x.Next
+	}
+	return nil
 }
 
 // CutOff means that no changes arrive from headquarters.
@@ -1797,7 +1816,9 @@ type GroupHealth struct {
 	// received is the part of its demand whose records the group has received. Absent: all of it, or not known.
 	Received *v1.Scope `protobuf:"bytes,24,opt,name=received,proto3" json:"received,omitempty"`
 	// keep_rule is absent if the group shows everything, or if its keep counts tags.
-	KeepRule      *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	KeepRule *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	// rate_override replaces the budget of the group's link. Absent: none.
+	RateOverride  *v1.RateOverride `protobuf:"bytes,40,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1972,6 +1993,13 @@ func (x *GroupHealth) GetKeepRule() *v1.KeepRule {
 	return nil
 }
 
+func (x *GroupHealth) GetRateOverride() *v1.RateOverride {
+	if x != nil {
+		return x.RateOverride
+	}
+	return nil
+}
+
 // SiteHealth is the status of a site, as the site reports it.
 type SiteHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2088,7 +2116,9 @@ type SiteHealth struct {
 	Cloned bool `protobuf:"varint,113,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	// purges is how far the site is with the purges in its catalog. Absent: its agent does not know purges, or an
 	// agent above has left this out.
-	Purges        *PurgeReport `protobuf:"bytes,130,opt,name=purges,proto3" json:"purges,omitempty"`
+	Purges *PurgeReport `protobuf:"bytes,130,opt,name=purges,proto3" json:"purges,omitempty"`
+	// sending means that the site sends content to child groups under a budget for all of them.
+	Sending       bool `protobuf:"varint,140,opt,name=sending,proto3" json:"sending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2443,6 +2473,13 @@ func (x *SiteHealth) GetPurges() *PurgeReport {
 		return x.Purges
 	}
 	return nil
+}
+
+func (x *SiteHealth) GetSending() bool {
+	if x != nil {
+		return x.Sending
+	}
+	return false
 }
 
 // PurgeReport lists the purges that a site knows, by the revisions of their records.
@@ -3565,7 +3602,9 @@ type Roster struct {
 	// trust is as in Heartbeat.
 	Trust *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
 	// cloned describes several agents that claim to be one member of this group. Empty: none are known.
-	Cloned        string `protobuf:"bytes,60,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	Cloned string `protobuf:"bytes,60,opt,name=cloned,proto3" json:"cloned,omitempty"`
+	// senders are the members that share the budget for the group's children now: see SiteHealth.sending.
+	Senders       []string `protobuf:"bytes,70,rep,name=senders,proto3" json:"senders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3675,6 +3714,13 @@ func (x *Roster) GetCloned() string {
 		return x.Cloned
 	}
 	return ""
+}
+
+func (x *Roster) GetSenders() []string {
+	if x != nil {
+		return x.Senders
+	}
+	return nil
 }
 
 // ProposeRequest sends changes to the leader.
@@ -4431,7 +4477,7 @@ var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
 
 const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"Q\n" +
+	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"Q\n" +
 	"\x11GetRecordsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x12\n" +
@@ -4460,7 +4506,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05hello\x18\x01 \x01(\v2\x15.fanout.tree.v1.HelloH\x00R\x05hello\x12'\n" +
 	"\x03ack\x18\x02 \x01(\v2\x13.fanout.tree.v1.AckH\x00R\x03ack\x126\n" +
 	"\x06health\x18\x03 \x01(\v2\x1c.fanout.tree.v1.HealthUpdateH\x00R\x06healthB\x06\n" +
-	"\x04kind\"\xf4\x03\n" +
+	"\x04kind\"\x8a\x04\n" +
 	"\x05Hello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -4473,7 +4519,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05relay\x18\x1e \x01(\bR\x05relay\x12\x16\n" +
 	"\x06stream\x18\x1f \x01(\tR\x06stream\x12%\n" +
 	"\x0efabric_address\x18  \x01(\tR\rfabricAddress\x12\x16\n" +
-	"\x06cloned\x18! \x01(\tR\x06cloned\x1a9\n" +
+	"\x06cloned\x18! \x01(\tR\x06cloned\x12\x14\n" +
+	"\x05rests\x18( \x01(\bR\x05rests\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"x\n" +
@@ -4515,7 +4562,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06pruned\x18\x06 \x01(\x04R\x06pruned\x12\x19\n" +
 	"\x05since\x182 \x01(\x04H\x00R\x05since\x88\x01\x01\x120\n" +
 	"\x06demand\x183 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demandB\b\n" +
-	"\x06_since\"\xbd\x03\n" +
+	"\x06_since\"\xec\x03\n" +
 	"\tHeartbeat\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
@@ -4526,7 +4573,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06access\x18( \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12+\n" +
 	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\x12\x16\n" +
 	"\x06number\x18< \x01(\x04R\x06number\x12\x16\n" +
-	"\x06cloned\x18= \x01(\tR\x06cloned\"P\n" +
+	"\x06cloned\x18= \x01(\tR\x06cloned\x12-\n" +
+	"\x04next\x18F \x01(\v2\x19.google.protobuf.DurationR\x04next\"P\n" +
 	"\x06CutOff\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x8b\x01\n" +
@@ -4545,7 +4593,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd8\x06\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x9e\a\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -4567,10 +4615,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x10fallback_parents\x18\x16 \x03(\tR\x0ffallbackParents\x12\x12\n" +
 	"\x04lost\x18\x17 \x01(\bR\x04lost\x124\n" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x128\n" +
-	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
+	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x12D\n" +
+	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb9\x0f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x0f\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4622,7 +4671,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x10accepted_missing\x18o \x01(\x04R\x0facceptedMissing\x12)\n" +
 	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\x12\x16\n" +
 	"\x06cloned\x18q \x01(\bR\x06cloned\x124\n" +
-	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\"l\n" +
+	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\x12\x19\n" +
+	"\asending\x18\x8c\x01 \x01(\bR\asending\"l\n" +
 	"\vPurgeReport\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04done\x18\x02 \x03(\x04R\x04done\x12-\n" +
@@ -4718,7 +4768,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"@\n" +
 	"\x0eFollowResponse\x12.\n" +
-	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xc2\x03\n" +
+	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xdc\x03\n" +
 	"\x06Roster\x12\x18\n" +
 	"\acarrier\x18\x01 \x01(\tR\acarrier\x126\n" +
 	"\amembers\x18\x02 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x126\n" +
@@ -4730,7 +4780,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tchecksums\x18( \x01(\v2\x19.fanout.tree.v1.ChecksumsR\tchecksums\x12\x14\n" +
 	"\x05split\x18) \x01(\tR\x05split\x12+\n" +
 	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\x12\x16\n" +
-	"\x06cloned\x18< \x01(\tR\x06cloned\"o\n" +
+	"\x06cloned\x18< \x01(\tR\x06cloned\x12\x18\n" +
+	"\asenders\x18F \x03(\tR\asenders\"o\n" +
 	"\x0eProposeRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +
@@ -4874,123 +4925,127 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
 	(*v1.Freeze)(nil),             // 60: fanout.catalog.v1.Freeze
 	(*v1.Access)(nil),             // 61: fanout.catalog.v1.Access
-	(*v1.GroupSite)(nil),          // 62: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 63: fanout.catalog.v1.KeepRule
-	(*v1.Member)(nil),             // 64: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 65: fanout.catalog.v1.Change
+	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 63: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 64: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 65: fanout.catalog.v1.RateOverride
+	(*v1.Member)(nil),             // 66: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 67: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	53, // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	6,  // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	9,  // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	10, // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	21, // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	54, // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	55, // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	48, // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	56, // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	54, // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	12, // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	13, // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	16, // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	17, // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	14, // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	54, // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	57, // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	14, // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	15, // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	53, // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	58, // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	54, // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	55, // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	54, // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	59, // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	60, // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	18, // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	19, // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	61, // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	2,  // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	59, // 30: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	29, // 31: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	20, // 32: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	59, // 33: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	22, // 34: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	23, // 35: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	29, // 36: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	33, // 37: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	54, // 38: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	49, // 39: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	59, // 40: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	55, // 41: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	62, // 42: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	60, // 43: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	59, // 44: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	55, // 45: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	63, // 46: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	59, // 47: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	28, // 48: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	28, // 49: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	59, // 50: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	59, // 51: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	59, // 52: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	59, // 53: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	55, // 54: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	59, // 55: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	31, // 56: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	27, // 57: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	59, // 58: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	26, // 59: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	59, // 60: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	24, // 61: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	25, // 62: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	31, // 63: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	59, // 64: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	59, // 65: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	31, // 66: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	32, // 67: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	30, // 68: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	59, // 69: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	64, // 70: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21, // 71: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	35, // 72: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	50, // 73: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	37, // 74: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15, // 75: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15, // 76: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18, // 77: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19, // 78: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	35, // 79: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,  // 80: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	65, // 81: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	40, // 82: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	53, // 83: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	51, // 84: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	52, // 85: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	44, // 86: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	41, // 87: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	45, // 88: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	64, // 89: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	42, // 90: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	46, // 91: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,  // 92: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	34, // 93: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	38, // 94: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,  // 95: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,  // 96: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	41, // 97: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,  // 98: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11, // 99: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	36, // 100: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	39, // 101: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,  // 102: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,  // 103: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	42, // 104: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,  // 105: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	99, // [99:106] is the sub-list for method output_type
-	92, // [92:99] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	53,  // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	6,   // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	9,   // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	10,  // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	21,  // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	54,  // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	55,  // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	48,  // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	56,  // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	54,  // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	12,  // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	13,  // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	16,  // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	17,  // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	14,  // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	54,  // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	57,  // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	14,  // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	15,  // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	53,  // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	58,  // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	54,  // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	55,  // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	54,  // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	59,  // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	60,  // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	18,  // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	19,  // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	61,  // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	2,   // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	62,  // 30: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	59,  // 31: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	29,  // 32: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	20,  // 33: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	59,  // 34: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	22,  // 35: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	23,  // 36: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	29,  // 37: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	33,  // 38: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	54,  // 39: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	49,  // 40: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	59,  // 41: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	55,  // 42: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	63,  // 43: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	60,  // 44: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	59,  // 45: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	55,  // 46: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	64,  // 47: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	65,  // 48: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	59,  // 49: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	28,  // 50: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	28,  // 51: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	59,  // 52: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	59,  // 53: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	59,  // 54: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	59,  // 55: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	55,  // 56: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	59,  // 57: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	31,  // 58: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	27,  // 59: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	59,  // 60: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	26,  // 61: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	59,  // 62: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	24,  // 63: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	25,  // 64: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	31,  // 65: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	59,  // 66: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	59,  // 67: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	31,  // 68: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	32,  // 69: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	30,  // 70: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	59,  // 71: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	66,  // 72: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	21,  // 73: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	35,  // 74: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	50,  // 75: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	37,  // 76: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	15,  // 77: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	15,  // 78: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	18,  // 79: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	19,  // 80: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	35,  // 81: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	2,   // 82: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	67,  // 83: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	40,  // 84: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	53,  // 85: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	51,  // 86: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	52,  // 87: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	44,  // 88: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	41,  // 89: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	45,  // 90: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	66,  // 91: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	42,  // 92: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	46,  // 93: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,   // 94: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	34,  // 95: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	38,  // 96: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,   // 97: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,   // 98: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	41,  // 99: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,   // 100: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11,  // 101: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	36,  // 102: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	39,  // 103: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,   // 104: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,   // 105: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	42,  // 106: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,   // 107: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	101, // [101:108] is the sub-list for method output_type
+	94,  // [94:101] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
