@@ -1,0 +1,151 @@
+// Package budget says which rate a link may carry at a time. All rates are in bits per second. It has no clock.
+package budget
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Unlimited is the rate of a link without a limit.
+const Unlimited int64 = -1
+
+// Lower returns the lower of two rates.
+func Lower(a, b int64) int64 {
+	if a < 0 || b < 0 {
+		return max(a, b, Unlimited)
+	}
+	return min(a, b)
+}
+
+// For returns the first budget that selects a group with some labels, or nil.
+func For(budgets []*catalogv1.Budget, group string, labels map[string]string) *catalogv1.Budget {
+	i := slices.IndexFunc(budgets, func(b *catalogv1.Budget) bool {
+		for key, want := range b.GetMatchLabels() {
+			if has, ok := labels[key]; !ok || has != want {
+				return false
+			}
+		}
+		return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group)
+	})
+	if i < 0 {
+		return nil
+	}
+	return budgets[i]
+}
+
+// Schedule is the rate of a link over time. The zero value has no limit.
+type Schedule struct {
+	Periods  []*catalogv1.RatePeriod
+	Zone     *time.Location // nil: UTC
+	Override *catalogv1.RateOverride
+}
+
+// Link returns the schedule of a group's link to its parent. Both arguments may be nil.
+func Link(b *catalogv1.Budget, override *catalogv1.RateOverride) Schedule {
+	return Schedule{Periods: b.GetLink(), Zone: zoneOf(b), Override: override}
+}
+
+// Children returns the schedule of all links to a group's children together. b may be nil.
+func Children(b *catalogv1.Budget) Schedule { return Schedule{Periods: b.GetChildren(), Zone: zoneOf(b)} }
+
+// zoneOf returns UTC for a zone that this version does not know. Headquarters refuses those that it does not know.
+func zoneOf(b *catalogv1.Budget) *time.Location {
+	zone, err := time.LoadLocation(b.GetTimezone())
+	if err != nil {
+		return time.UTC
+	}
+	return zone
+}
+
+const minutesOfDay = 24 * 60
+
+// local returns a time in the zone of the schedule, and its minute of the day.
+func (s Schedule) local(t time.Time) (_ time.Time, minute uint32) {
+	if t = t.UTC(); s.Zone != nil {
+		t = t.In(s.Zone)
+	}
+	return t, uint32(t.Hour()*60 + t.Minute())
+}
+
+// Overridden reports whether the override applies at a time.
+func (s Schedule) Overridden(t time.Time) bool {
+	return s.Override != nil && t.Before(s.Override.GetUntil().AsTime())
+}
+
+// At returns the rate at a time. Periods follow the clock on the wall, also when daylight saving time changes it.
+func (s Schedule) At(t time.Time) int64 {
+	if s.Overridden(t) {
+		return max(s.Override.GetRate(), Unlimited)
+	}
+	t, minute := s.local(t)
+	today, yesterday := uint32(1)<<t.Weekday(), uint32(1)<<((t.Weekday()+6)%7)
+	for _, p := range s.Periods {
+		overnight := p.GetTo() <= p.GetFrom()
+		if p.GetDays()&today != 0 && minute >= p.GetFrom() && (overnight || minute < p.GetTo()) ||
+			p.GetDays()&yesterday != 0 && overnight && minute < p.GetTo() {
+			return max(p.GetRate(), Unlimited)
+		}
+	}
+	return Unlimited
+}
+
+// Next returns the first time after t at which the rate is another one. It is zero if the rate never changes.
+func (s Schedule) Next(t time.Time) time.Time {
+	rate := s.At(t)
+	if s.Overridden(t) {
+		if t = s.Override.GetUntil().AsTime(); s.At(t) != rate {
+			return t
+		}
+	}
+	// A change of the clock can skip a period in one week, but not in two.
+	for end := t.Add(15 * 24 * time.Hour); t.Before(end); {
+		if t = s.edge(t); s.At(t) != rate {
+			return t
+		}
+	}
+	return time.Time{}
+}
+
+// edge returns the next time at which a period or a day begins or ends, or the clock changes.
+func (s Schedule) edge(t time.Time) time.Time {
+	t, minute := s.local(t)
+	next := uint32(minutesOfDay)
+	for _, p := range s.Periods {
+		for _, m := range []uint32{p.GetFrom(), p.GetTo()} {
+			if m > minute {
+				next = min(next, m)
+			}
+		}
+	}
+	edge := t.Truncate(time.Minute).Add(time.Duration(next-minute) * time.Minute)
+	if _, change := t.ZoneBounds(); change.After(t) && change.Before(edge) {
+		return change
+	}
+	return edge
+}
+
+// Finish returns when some bytes have crossed the link, if it begins at t and carries at most capacity. It returns
+// false if that takes more than a year, or depends on a capacity that is not known, which is 0.
+func (s Schedule) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
+	if capacity <= 0 {
+		capacity = Unlimited
+	}
+	bits := float64(bytes) * 8
+	for end := t.AddDate(1, 0, 0); bits > 0; {
+		rate, next := Lower(s.At(t), capacity), s.Next(t)
+		if rate == Unlimited || !t.Before(end) {
+			return time.Time{}, false
+		}
+		if next.IsZero() {
+			next = end
+		}
+		if seconds := bits / float64(rate); seconds <= next.Sub(t).Seconds() {
+			return t.Add(time.Duration(seconds * float64(time.Second))), true
+		}
+		bits, t = bits-float64(rate)*next.Sub(t).Seconds(), next
+	}
+	return t, true
+}
