@@ -21,6 +21,7 @@
 //     before it asks a member. So members cannot wait for each other in a circle, and a member may wait for
 //     as long as a queue, a limit or a link takes.
 //   - Ranges are requested in order, so that a site can follow its source closely. From outside the group
-//     only as much is requested as the link carries in a few seconds, and under a download limit only as much
-//     as the limit has already allowed.
+//     only as much is requested as the link carries in a moment, and under a limit only when it has paid for all
+//     earlier requests.
+//   - Content waits in one place for each direction, the scheduler, and there in the order of its [Rank].
 package transfer

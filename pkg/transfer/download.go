@@ -75,7 +75,8 @@ type download struct {
 // downloadFrom gets everything that is missing from one source. It returns nil when nothing is missing any
 // more.
 //
-// It starts with one stream; the others start when the source has proven that it can send the blob.
+// It starts with one stream; the others start when the source has proven that it can send the blob. A blob that
+// overtakes others starts with all of them, or those would fill the link again during the first request.
 func (fl *flight) downloadFrom(src Source, req Request) error {
 	client, err := fl.f.cfg.Dial(fl.ctx, src.Addr)
 	if err != nil {
@@ -90,29 +91,55 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 		fl: fl, in: fl.in, src: src, req: req, client: client, peer: peer,
 		segs: newSegments(fl.parts.missing(fl.in), fl.segment()),
 	}
-	g, ctx := errgroup.WithContext(fl.ctx)
-	d.accepted = sync.OnceFunc(func() {
-		fl.upstream.Store(src.Upstream)
-		fl.start()
+	routed, reroute := context.WithCancelCause(fl.ctx)
+	defer reroute(nil)
+	if src.Upstream {
+		fl.mu.Lock()
+		fl.reroute = reroute
+		fl.mu.Unlock()
+	}
+	g, ctx := errgroup.WithContext(routed)
+	moreStreams := sync.OnceFunc(func() {
 		for range fl.f.cfg.Streams - 1 {
 			g.Go(func() error { return d.stream(ctx) })
 		}
 	})
-	g.Go(func() error { return d.stream(ctx) })
+	d.accepted = sync.OnceFunc(func() {
+		fl.upstream.Store(src.Upstream)
+		fl.start()
+		moreStreams()
+	})
+	g.Go(func() error {
+		if src.Upstream && fl.f.link.overtakes(fl.rank()) {
+			moreStreams()
+		}
+		return d.stream(ctx)
+	})
 	err = g.Wait()
 	fl.upstream.Store(false)
+	if err != nil && errors.Is(context.Cause(routed), errRerouted) {
+		return &localError{errRerouted}
+	}
 	return err
+}
+
+var (
+	errRerouted = errors.New("the sources are chosen again")
+	errRecalled = errors.New("the request is sent again")
+)
+
+// wish returns what the scheduler must know of a request for some bytes at an offset.
+func (d *download) wish(off, size int64) wish {
+	return wish{
+		rank: d.fl.rank, off: off, size: size, left: d.fl.left, divides: true,
+		budgeted: d.src.Upstream, paced: d.src.Upstream,
+	}
 }
 
 // stream fetches one segment after another.
 func (d *download) stream(ctx context.Context) error {
-	f := d.fl.f
 	for {
-		most := requestLimit(f.cfg.Download)
-		if d.src.Upstream {
-			most = min(most, f.pacer.requestSize())
-		}
-		seg, ok := d.segs.next(most)
+		seg, ok := d.segs.next(d.fl.f.link.requestSize(d.wish(0, 0)))
 		if !ok {
 			return nil
 		}
@@ -139,35 +166,37 @@ func (fl *flight) segment() int64 {
 // request is the state of a stream while it fetches one segment.
 type request struct {
 	expected
-	paid int64 // bytes still to come that were already charged to the limit
-	turn *turn // nil within the group
+	turn *turn
 }
 
 // fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
 // complete blocks are kept.
 func (d *download) fetch(ctx context.Context, seg store.Range) (err error) {
-	fl, f := d.fl, d.fl.f
 	r := &request{expected: expected{pos: seg.Off}}
-	if l := f.cfg.Download; limited(l) {
-		if err := f.credit.spend(ctx, l, seg.Len); err != nil {
-			return err
-		}
-		r.paid = seg.Len
-		defer func() { f.credit.left.Add(r.paid) }()
-	}
-	defer func() { d.lost(r.pos - fl.parts.kept(r.pos)) }()
 	for end := seg.Off + seg.Len; r.pos < end && err == nil; {
-		r.end = end
-		if d.src.Upstream {
-			if r.turn, err = f.pacer.take(ctx, fl, end-r.pos); err != nil {
-				return err
-			}
-			r.end = r.pos + r.turn.size
-		}
-		err = d.ask(ctx, r)
-		if r.turn != nil {
-			r.turn.end()
-		}
+		err = d.fetchInTurn(ctx, r, end)
+		kept := d.fl.parts.kept(r.pos)
+		d.lost(r.pos - kept)
+		r.pos = kept
+	}
+	return err
+}
+
+// fetchInTurn waits for a turn, and requests as much of the bytes up to end as that allows.
+func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	d.fl.updateRank()
+	w := d.wish(r.pos, end-r.pos)
+	w.recall = func() { cancel(errRecalled) }
+	if r.turn, err = d.fl.f.link.take(ctx, w); err != nil {
+		return err
+	}
+	defer r.turn.end()
+	r.end = r.pos + r.turn.size
+	err = d.ask(ctx, r)
+	if errors.Is(context.Cause(ctx), errRecalled) && !errors.As(err, new(*localError)) {
+		return nil
 	}
 	return err
 }
@@ -183,6 +212,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
 		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
 		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
+		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left,
 	})
 	if err != nil {
 		return wireError(ctx, err)
@@ -201,16 +231,14 @@ func (d *download) ask(ctx context.Context, r *request) error {
 		}
 		if m.GetWaiting() && d.src.ReadThrough {
 			w.sourceWaits()
-			if r.turn != nil {
-				r.turn.end()
-			}
+			r.turn.pause()
 			continue
 		}
 		w.disarm()
-		if r.turn != nil && r.pos == begin {
+		if r.pos == begin {
 			r.turn.lookedUp(lookupOf(stream))
 		}
-		if err := d.take(ctx, r, m); err != nil {
+		if err := d.take(r, m); err != nil {
 			return err
 		}
 		w.arm()
@@ -218,24 +246,15 @@ func (d *download) ask(ctx context.Context, r *request) error {
 }
 
 // take checks one message and writes its data.
-func (d *download) take(ctx context.Context, r *request, m *piece) error {
+func (d *download) take(r *request, m *piece) error {
 	fl, n := d.fl, m.size()
 	d.received(m.GetOffset(), n)
 	if err := r.check(m, n); err != nil {
 		d.lost(int64(n))
 		return err
 	}
-	if r.turn != nil {
-		r.turn.got(int64(n))
-	}
+	r.turn.got(int64(n))
 	d.accepted()
-	paid := min(int64(n), r.paid)
-	r.paid -= paid
-	// The limit was set after the range was requested.
-	if err := spend(ctx, fl.f.cfg.Download, n-int(paid)); err != nil {
-		d.lost(int64(n))
-		return err
-	}
 	before := fl.parts.kept(r.pos)
 	err := m.each(func(p []byte) error {
 		if err := fl.parts.add(d.in, r.pos, p); err != nil {

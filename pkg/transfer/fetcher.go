@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
 	"github.com/fanout-io/fanout/internal/digests"
@@ -65,8 +65,12 @@ type FetcherConfig struct {
 	Dial func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
+	// Rank returns the rank of a request now. It is called often, and must not block. If it is nil, all requests have
+	// the same priority.
+	Rank func(Request) Rank
 	// Streams is the most streams of one blob, Blobs the number of large blobs at a time, and SmallBlobs the
-	// number of small blobs at a time in addition. A slow link carries fewer streams.
+	// number of small blobs at a time in addition. These numbers apply to each priority, and a much smaller image
+	// does not wait for them. A slow link carries fewer streams.
 	Streams, Blobs, SmallBlobs int
 	// Stall is how long a source may send nothing before the next one is tried.
 	Stall      time.Duration
@@ -81,13 +85,11 @@ type Fetcher struct {
 	cfg     FetcherConfig
 	log     *slog.Logger
 	metrics *fetchMetrics
-	large   *semaphore.Weighted
-	small   *semaphore.Weighted
+	slots   slots
 	bad     penalties
 	peers   peers
-	pacer   pacer
+	link    scheduler
 	meter   meter
-	credit  credit
 	running chan struct{} // closed by Run
 	wg      sync.WaitGroup
 
@@ -127,8 +129,8 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 	}
 	return &Fetcher{
 		cfg: cfg, log: cfg.Logger, metrics: m,
-		large:   semaphore.NewWeighted(int64(cfg.Blobs)),
-		small:   semaphore.NewWeighted(int64(cfg.SmallBlobs)),
+		slots:   slots{large: cfg.Blobs, small: cfg.SmallBlobs},
+		link:    scheduler{configured: limit{cfg.Download}},
 		running: make(chan struct{}),
 		flights: make(map[string]*flight),
 		had:     make(map[string]bool),
@@ -200,6 +202,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 				return nil, context.Cause(ctx)
 			}
 		}
+		fl.fl.askedFor(ctx)
 		return fl.begun(ctx)
 	}
 }
@@ -272,6 +275,7 @@ func (f *Fetcher) launch(fl *flight) {
 	f.wg.Add(1)
 	go func() {
 		defer f.wg.Done()
+		fl.updateRank()
 		fl.run()
 	}()
 }
@@ -288,12 +292,26 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 	return fl.handle(Request{}), true
 }
 
+// SetBudget limits the content that comes from outside the group, in addition to FetcherConfig.Download.
+func (f *Fetcher) SetBudget(b Budget) { f.link.setBudget(b) }
+
+// Reroute makes the flights that fetch from outside the group choose their sources again. They keep what they have.
+func (f *Fetcher) Reroute() {
+	for _, fl := range f.allFlights() {
+		fl.mu.Lock()
+		if fl.reroute != nil {
+			fl.reroute(errRerouted)
+		}
+		fl.mu.Unlock()
+	}
+}
+
 // Rate returns the bytes received per second, averaged over the last few seconds.
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
 // LinkRate returns the last measured rate of arriving content in bytes per second, or 0 if nothing has been
 // measured yet.
-func (f *Fetcher) LinkRate() int64 { return cmp.Or(f.pacer.linkRate(), f.meter.link()) }
+func (f *Fetcher) LinkRate() int64 { return cmp.Or(f.link.linkRate(), f.meter.link()) }
 
 // Progress describes a flight.
 type Progress struct {
@@ -307,14 +325,15 @@ type Progress struct {
 	Err        error // why the last source failed, if nothing has arrived since
 }
 
+func (f *Fetcher) allFlights() []*flight {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Collect(maps.Values(f.flights))
+}
+
 // Active lists the flights, oldest first.
 func (f *Fetcher) Active() []Progress {
-	f.mu.Lock()
-	fls := make([]*flight, 0, len(f.flights))
-	for _, fl := range f.flights {
-		fls = append(fls, fl)
-	}
-	f.mu.Unlock()
+	fls := f.allFlights()
 	out := make([]Progress, len(fls))
 	for i, fl := range fls {
 		out[i] = fl.progress()

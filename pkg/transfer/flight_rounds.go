@@ -34,6 +34,8 @@ func (fl *flight) rounds() error {
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
+		case errors.Is(err, errRerouted):
+			continue
 		case !errors.As(err, &se):
 			return err
 		}

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -35,7 +33,9 @@ type flight struct {
 	queued     atomic.Bool
 	seen       bool // this process has committed the blob before
 	meter      meter
-	parts      *assembler  // only the flight's goroutine replaces it, while no stream runs
+	parts      *assembler // only the flight's goroutine replaces it, while no stream runs
+	ranking    sync.Mutex // of updateRank
+	ranked     atomic.Pointer[Rank]
 	later      atomic.Bool // waits until a source has the complete blob
 	// A passing flight streams the blob through a window, starting at byte from. The bytes before passed have
 	// come through a window before.
@@ -44,10 +44,12 @@ type flight struct {
 	forgotten    chan struct{} // closed when others may start a flight of the same blob
 
 	// The following fields are guarded by Fetcher.mu.
-	refs   int
-	ending bool      // the flight will fail; a new caller starts another one after it
-	reqs   []Request // distinct requests of the holders; never empty
-	counts map[Request]int
+	refs    int
+	ending  bool      // the flight will fail; a new caller starts another one after it
+	reqs    []Request // distinct requests of the holders; never empty
+	counts  map[Request]int
+	asked   Rank // the best with which another site has waited for it lately
+	askedAt time.Time
 
 	mu      sync.Mutex
 	in      content       // nil after the end
@@ -57,6 +59,7 @@ type flight struct {
 	gave    map[Source]int64
 	source  Source
 	lastErr error
+	reroute context.CancelCauseFunc // ends the download from outside the group; nil: there is none
 }
 
 // content is what a flight writes to: a *store.Ingest or a *store.Window.
@@ -246,14 +249,11 @@ func (fl *flight) attempt() error {
 	} else if whole, err := fl.openWhole(); whole || err != nil {
 		return err
 	}
-	slots := fl.f.small
-	if fl.size >= SmallBlob {
-		slots = fl.f.large
-	}
-	if err := fl.queue(slots); err != nil {
+	release, err := fl.f.slots.acquire(fl)
+	if err != nil {
 		return err
 	}
-	defer slots.Release(1)
+	defer release()
 	if fl.passing {
 		return fl.rounds()
 	}
@@ -264,15 +264,6 @@ func (fl *flight) attempt() error {
 		return err
 	}
 	return fl.rounds()
-}
-
-func (fl *flight) queue(slots *semaphore.Weighted) error {
-	fl.queued.Store(true)
-	defer fl.queued.Store(false)
-	if err := slots.Acquire(fl.ctx, 1); err != nil {
-		return context.Cause(fl.ctx)
-	}
-	return nil
 }
 
 func (fl *flight) pause(d time.Duration) error {

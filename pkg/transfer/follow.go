@@ -12,11 +12,12 @@ import (
 )
 
 // fromFlight follows a flight, and takes over its handle.
-func (s *Server) fromFlight(fl *Flight, req *transferv1.FetchRequest) (*origin, error) {
+func (s *Server) fromFlight(ctx context.Context, fl *Flight, req *transferv1.FetchRequest) (*origin, error) {
 	if fl.fl.size != req.GetSize() {
 		fl.Release()
 		return nil, &sizeError{digest: req.GetDigest(), has: fl.fl.size, asked: req.GetSize()}
 	}
+	fl.fl.askedFor(ctx)
 	member := s.cfg.Fellow(req.GetCaller())
 	f := &follower{fl: fl, member: member}
 	return &origin{name: "flight", read: f.read, close: f.close}, nil
@@ -102,7 +103,7 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 }
 
 // readThrough makes this site fetch the blob, and follows the flight.
-func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest) (*origin, error) {
+func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
 	asker := ctx // a relay lasts longer than this call
 	member := s.cfg.Fellow(req.GetCaller())
 	if !member && !s.isBelow(req.GetCaller()) {
@@ -118,7 +119,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest) 
 	defer stop()
 	fl, err := s.cfg.ReadThrough(ctx, req)
 	if NoPlace(err) && s.cfg.PassOn != nil {
-		return s.passOn(asker, req)
+		return s.passOn(asker, req, out)
 	}
 	if err != nil {
 		if errors.Is(context.Cause(ctx), ErrLater) {
@@ -134,7 +135,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest) 
 		return nil, fmt.Errorf("%w: %s comes from a member of the group here too", ErrUnavailable,
 			req.GetDigest())
 	}
-	return s.fromFlight(fl, req)
+	return s.fromFlight(ctx, fl, req)
 }
 
 // untilLater derives a context that ends with ErrLater when the flight of the digest waits for a source to

@@ -124,6 +124,7 @@ type site struct {
 	dir     string
 	spool   *store.Spool
 	fetcher *transfer.Fetcher
+	server  *transfer.Server
 	stop    func() // of the fetcher
 	sources atomic.Pointer[[]transfer.Source]
 	local   localRegistry
@@ -182,6 +183,7 @@ func newSite(f *fabric, group, name string, sources []transfer.Source, opts ...s
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); _ = s.fetcher.Run(ctx) }()
+	s.server = srv
 	f.serve(name, srv)
 	s.stop = func() { cancel(); <-done }
 	t.Cleanup(s.stop)

@@ -1,16 +1,9 @@
 package transfer
 
 import (
-	"context"
 	"math"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/time/rate"
-
-	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // meter is a moving average of bytes per second, over about five seconds. It needs no ticker, because it
@@ -71,70 +64,4 @@ func (m *meter) value() int64 {
 	defer m.mu.Unlock()
 	m.decay(time.Now())
 	return int64(m.rate)
-}
-
-// spend waits until the limiter allows n bytes, in portions of at most its burst, so that a message may be
-// larger than the burst. A nil limiter allows everything. A limiter with a burst of 0 pauses the transfer
-// until the limit is raised or ctx ends.
-func spend(ctx context.Context, l *rate.Limiter, n int) error {
-	for l != nil && n > 0 {
-		if l.Limit() == rate.Inf {
-			return nil
-		}
-		burst := l.Burst()
-		if burst <= 0 {
-			if wait.For(ctx, pausePoll) != nil {
-				return context.Cause(ctx)
-			}
-			continue
-		}
-		part := min(n, burst)
-		if err := l.WaitN(ctx, part); err != nil {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			if part > l.Burst() {
-				continue // the limit was lowered in the meantime
-			}
-			return err
-		}
-		n -= part
-	}
-	return nil
-}
-
-// pausePoll is how often a paused transfer checks its limit, because x/time/rate cannot wake a waiting
-// goroutine.
-const pausePoll = 250 * time.Millisecond
-
-func limited(l *rate.Limiter) bool { return l != nil && l.Limit() != rate.Inf }
-
-// requestLimit returns how many bytes one stream may request at a time: with a limit, what it allows in a
-// tenth of a second, in whole pieces. A receiver can only keep a limit by requesting less. Requested content
-// is sent at once, as far as the flow-control windows allow, and would be lost if the receiver stopped.
-func requestLimit(l *rate.Limiter) int64 {
-	if !limited(l) {
-		return math.MaxInt64
-	}
-	pieces := min(max(int64(l.Limit())/10/store.PieceSize, 1), MaxBlob/store.PieceSize)
-	return pieces * store.PieceSize
-}
-
-// credit is the part of a limit that was charged for bytes that never arrived. It is used before the limiter
-// is asked again.
-type credit struct{ left atomic.Int64 }
-
-func (c *credit) spend(ctx context.Context, l *rate.Limiter, n int64) error {
-	for {
-		left := c.left.Load()
-		use := min(left, n)
-		if !c.left.CompareAndSwap(left, left-use) {
-			continue
-		}
-		err := spend(ctx, l, int(n-use))
-		if err != nil {
-			c.left.Add(use)
-		}
-		return err
-	}
 }

@@ -23,7 +23,7 @@ type origin struct {
 // origin finds the place to serve a blob from: complete in the spool, a running flight, the own registry, or
 // other sites. The flight comes before the registry, because a flight exists only if the registry lacks the
 // blob: the registry would be asked in vain for every range of every child.
-func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
+func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) (*origin, error) {
 	if req.GetSuspect() {
 		s.verifySuspect(ctx, req.GetDigest())
 	}
@@ -38,7 +38,7 @@ func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end i
 	}
 	if busy {
 		if fl.fl.size == req.GetSize() && s.mayFollow(req.GetCaller(), fl) {
-			return s.fromFlight(fl, req)
+			return s.fromFlight(ctx, fl, req)
 		}
 		fl.Release()
 	}
@@ -69,7 +69,7 @@ func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end i
 	if !req.GetReadThrough() || s.cfg.ReadThrough == nil {
 		return nil, refusal
 	}
-	o, err = s.readThrough(ctx, req)
+	o, err = s.readThrough(ctx, req, out)
 	if errors.Is(err, ErrNotFound) && !errors.Is(refusal, ErrNotFound) {
 		return nil, refusal
 	}

@@ -58,6 +58,7 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 			}
 			continue
 		}
+		h.fl.askedFor(ctx)
 		if h, err = h.begun(ctx); err != nil {
 			return nil, err
 		}

@@ -73,11 +73,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 	if err != nil {
 		return nil, err
 	}
-	p := req.GetPurpose()
-	r := Request{
-		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(),
-		Digest: req.GetDigest(), Size: req.GetSize(),
-	}
+	r := requestOf(req)
 	f.mu.Lock()
 	passed := f.passed[r.Digest]
 	f.mu.Unlock()
@@ -111,10 +107,22 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 	if err != nil {
 		return nil, fmt.Errorf("dialling: %w", err)
 	}
+	// The caller's own pacer has chosen the size of the range, so only the limits apply.
+	rank, ok := ctx.Value(askedKey{}).(Rank)
+	if !ok {
+		rank = rankOf(f.cfg.Rank, req)
+	}
+	turn, err := f.link.take(ctx, wish{
+		rank: func() Rank { return rank }, off: off, size: end - off, budgeted: src.Upstream,
+	})
+	if err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	peer := f.peers.get(src.Addr)
 	w := newWatch(peer, f.cfg.Stall, cancel)
 	release := func() {
+		turn.end()
 		w.disarm()
 		f.peers.put(src.Addr)
 		cancel(nil)
@@ -123,7 +131,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		Caller:  f.cfg.Self,
 		Purpose: req.Purpose(),
 		Digest:  req.Digest, Size: req.Size, Offset: off, Length: end - off, ReadThrough: src.ReadThrough,
-		Suspect: f.bad.suspect(src, claim{req.Digest, req.Size}),
+		Suspect: f.bad.suspect(src, claim{req.Digest, req.Size}), Priority: rank.Priority, Left: rank.Left,
 	})
 	if err != nil {
 		release()
@@ -139,6 +147,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 			return cause
 		}
 		if err == nil {
+			turn.got(int64(m.(*piece).size()))
 			f.relayedBytes(src, peer, req.Digest, r.want.pos, m.(*piece).size(), lease)
 		}
 		return err
@@ -166,7 +175,9 @@ func (f *Fetcher) relayedBytes(src Source, peer *peer, digest string, off int64,
 }
 
 // passOn relays the requested range from another site.
-func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest) (*origin, error) {
+func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
+	out.held.Store(true) // the relay may wait for a budget, and notices a silent source itself
+	defer out.held.Store(false)
 	r, err := s.cfg.PassOn(ctx, req)
 	if err != nil {
 		return nil, err

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"hash/crc32"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
@@ -19,9 +19,16 @@ import (
 
 // serve sends the requested range.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
+	if out.below && s.link.stopped() { // for hours, perhaps, so nothing is opened before
+		stop := s.reportWaiting(ctx, req, out)
+		err := out.waitForTurn(ctx, req.GetOffset(), 0)
+		if stop(); err != nil {
+			return err
+		}
+	}
 	stop := s.reportWaiting(ctx, req, out)
 	began := time.Now()
-	o, err := s.origin(ctx, req, end)
+	o, err := s.origin(ctx, req, end, out)
 	stop()
 	if err != nil {
 		return err
@@ -36,13 +43,16 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		buf := buffers.Get(int(want))
 		stop := s.reportWaiting(ctx, req, out)
 		n, err := o.read(ctx, *buf, pos)
+		if err == nil {
+			err = out.waitForTurn(ctx, pos, int64(n))
+		}
 		stop()
 		if err != nil {
 			buffers.Put(buf)
 			return fmt.Errorf("reading %s at byte %d: %w", req.GetDigest(), pos, err)
 		}
 		*buf = (*buf)[:n]
-		if err := out.send(ctx, buf, pos, o.name); err != nil {
+		if err := out.send(buf, pos, o.name); err != nil {
 			return err
 		}
 		pos += int64(n)
@@ -70,8 +80,8 @@ const (
 	nextWaiting  = DefaultStall / 3
 )
 
-// reportWaiting tells the receiver from time to time that this site is still fetching the blob, until stop is
-// called. The caller sends nothing meanwhile.
+// reportWaiting tells the receiver from time to time that this site is still fetching the blob or waits for a
+// limit, until stop is called. The caller sends nothing meanwhile.
 func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest, out *sender) (stop func()) {
 	if !req.GetReportWaiting() {
 		return func() {}
@@ -80,7 +90,7 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for d := firstWaiting; wait.For(ctx, d) == nil; d = nextWaiting {
-			if s.isArriving(req.GetCaller(), req.GetDigest()) {
+			if out.held.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
 				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true}) // the next piece gets the error, too
 			}
 		}
@@ -88,34 +98,46 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 	return func() { cancel(); wg.Wait() }
 }
 
-// sender sends pieces within the upload limit, and detects a peer that accepts no data.
+// sender sends the pieces of one request in their turns, and detects a peer that accepts no data.
 type sender struct {
-	stream  grpc.ServerStream
-	limit   *rate.Limiter
-	timeout time.Duration
-	timer   *time.Timer
-	stuck   chan struct{} // closed when the peer did not accept a message in time
-	metrics *serveMetrics
+	s      *Server
+	stream grpc.ServerStream
+	req    *transferv1.FetchRequest
+	rank   Rank
+	below  bool        // the caller is a group below this one
+	held   atomic.Bool // it waits for a limit
+	timer  *time.Timer
+	stuck  chan struct{} // closed when the peer did not accept a message in time
+}
+
+// waitForTurn waits until some bytes at an offset may be sent.
+func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
+	if p.below {
+		p.s.sending.Store(time.Now().UnixNano())
+	}
+	p.held.Store(true)
+	defer p.held.Store(false)
+	return p.s.link.spend(ctx, wish{
+		rank: func() Rank { return p.rank }, group: p.req.GetCaller().GetGroup(), budgeted: p.below,
+		off: off, size: size,
+	})
 }
 
 // send takes ownership of buf.
-func (p *sender) send(ctx context.Context, buf *[]byte, off int64, from string) error {
+func (p *sender) send(buf *[]byte, off int64, from string) error {
 	data := mem.NewBuffer(buf, &buffers)
 	defer data.Free()
 	n := data.Len()
-	if err := spend(ctx, p.limit, n); err != nil {
-		return err
-	}
 	m := &outgoing{off: off, crc: crc32.Checksum(data.ReadOnlyData(), castagnoli), data: data}
 	if err := p.sendMsg(m); err != nil {
 		return err
 	}
-	p.metrics.sent.WithLabelValues(from).Add(float64(n))
+	p.s.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }
 
 func (p *sender) sendMsg(m any) error {
-	p.timer.Reset(p.timeout)
+	p.timer.Reset(p.s.cfg.SlowReader)
 	defer p.timer.Stop()
 	return p.stream.SendMsg(m)
 }

@@ -74,6 +74,8 @@ type ServerConfig struct {
 	Fellow func(caller *transferv1.Caller) bool
 	// Upload limits the sent bytes. Nil means unlimited.
 	Upload *rate.Limiter
+	// Rank is as in FetcherConfig. It decides whether a request is urgent, and ranks those of older agents.
+	Rank func(Request) Rank
 	// SlowReader is how long a peer may take to accept one message. After that its stream ends, so that a
 	// stopped peer does not prevent eviction; the peer can request the rest again. The default is
 	// DefaultSlowReader.
@@ -97,6 +99,8 @@ type Server struct {
 	cfg     ServerConfig
 	log     *slog.Logger
 	metrics *serveMetrics
+	link    scheduler
+	sending atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
 
 	mu       sync.Mutex
 	verified map[string]time.Time // when suspected content was last verified, by digest
@@ -126,8 +130,17 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
-	return &Server{cfg: cfg, log: cfg.Logger, metrics: m, verified: make(map[string]time.Time)}, nil
+	return &Server{
+		cfg: cfg, log: cfg.Logger, metrics: m, link: scheduler{configured: limit{cfg.Upload}},
+		verified: make(map[string]time.Time),
+	}, nil
 }
+
+// SetBudget limits the content that goes to all groups below together, in addition to ServerConfig.Upload.
+func (s *Server) SetBudget(b Budget) { s.link.setBudget(b) }
+
+// LastSent returns when content for a group below last asked for its turn.
+func (s *Server) LastSent() time.Time { return time.Unix(0, s.sending.Load()) }
 
 // Fetch implements transferv1.TransferServiceServer.
 func (s *Server) Fetch(req *transferv1.FetchRequest,
@@ -158,10 +171,13 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	}
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
-	p := &sender{stream: stream, limit: s.cfg.Upload, timeout: s.cfg.SlowReader, stuck: make(chan struct{}),
-		metrics: s.metrics}
+	p := &sender{
+		s: s, stream: stream, req: req, rank: s.askedRank(req), stuck: make(chan struct{}),
+		below: !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
+	}
+	ctx = context.WithValue(ctx, askedKey{}, p.rank)
 	once := sync.OnceFunc(func() { close(p.stuck) })
-	p.timer = time.AfterFunc(p.timeout, once)
+	p.timer = time.AfterFunc(s.cfg.SlowReader, once)
 	p.timer.Stop()
 	done := make(chan error, 1)
 	go func() { done <- s.serve(ctx, req, end, p) }()
@@ -284,7 +300,10 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 			return fmt.Errorf("%w: manifest %s has %d bytes, at most %d", ErrSize, d, len(m.Content),
 				MaxManifest)
 		}
-		if err := spend(ctx, s.cfg.Upload, len(m.Content)); err != nil {
+		err = s.link.spend(ctx, wish{
+			rank: func() Rank { return Rank{Priority: urgent} }, group: req.GetCaller().GetGroup(), size: int64(len(m.Content)),
+		})
+		if err != nil {
 			return err
 		}
 		err = stream.Send(&transferv1.ManifestsResponse{

@@ -27,6 +27,7 @@ func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error)
 	cfg.Spool, cfg.Self, cfg.Flights = srv.Local.Store.Spool(), srv.Caller(), srv.Fetcher.Lookup
 	cfg.Authorize, cfg.Manifests, cfg.Project = srv.Authorize, srv.ServeManifest, srv.DescribeProject
 	cfg.ReadThrough, cfg.PassOn, cfg.Near, cfg.ConfirmMissing = srv.ReadThrough, srv.PassOn, srv.FindNearby, srv.ConfirmMissing
+	cfg.Rank = srv.rank
 	if srv.Local.Registry != nil {
 		cfg.Local = srv
 	}

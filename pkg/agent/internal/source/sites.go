@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -27,11 +28,19 @@ type Sites struct {
 }
 
 // NewSites returns the source for a site's neighbors. It completes cfg with the spool and the neighbors.
-func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (*Sites, error) {
+func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (x *Sites, err error) {
 	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
 	cfg.Sources, cfg.Resort, cfg.Dial = n.Sources, n.FindBelow, n.DialTransfer
-	fetcher, err := transfer.NewFetcher(cfg)
-	return &Sites{Neighbors: n, Local: l, Refs: table, Fetcher: fetcher}, err
+	x = &Sites{Neighbors: n, Local: l, Refs: table}
+	cfg.Rank = x.rank
+	x.Fetcher, err = transfer.NewFetcher(cfg)
+	return x, err
+}
+
+// rank returns the rank of the ref for which content is requested.
+func (x *Sites) rank(req transfer.Request) (r transfer.Rank) {
+	r.Priority, r.Left = x.Refs.Priority(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	return r
 }
 
 // Manifest implements Source.

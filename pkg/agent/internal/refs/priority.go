@@ -1,0 +1,30 @@
+package refs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
+
+// recentRollout is how long after its last step a rollout's content goes before new pushes.
+const recentRollout = 72 * time.Hour
+
+// Priority returns the class of the work for a ref, and how many bytes its delivery still has to fetch. Nothing
+// stores it: it follows from the record, and from when this site learned of that.
+func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
+	raw, _ := t.deps.Desired.Catalog().Get(ref)
+	p := t.Pending(ref)
+	byRollout := func(r *catalogv1.Release) bool { return r.GetRollout() != "" }
+	switch {
+	case time.Now().Before(raw.GetLifecycle().GetUrgentUntil().AsTime()):
+		return transferv1.Priority_PRIORITY_URGENT, p.GetBytesLeft()
+	case slices.ContainsFunc(raw.GetReleases(), byRollout) && time.Since(raw.GetPublishedAt().AsTime()) < recentRollout:
+		return transferv1.Priority_PRIORITY_ROLLOUT, p.GetBytesLeft()
+	case p != nil && t.isFresh(raw, p.GetSince().AsTime()):
+		return transferv1.Priority_PRIORITY_PUSH, p.GetBytesLeft()
+	}
+	return transferv1.Priority_PRIORITY_BACKLOG, p.GetBytesLeft()
+}

@@ -1,0 +1,71 @@
+package transfer
+
+import (
+	"math"
+	"math/bits"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// Budget is the rate that a link may carry now. The zero value has no limit.
+type Budget struct {
+	Limited bool
+	// Rate is in bytes per second on the wire, with the headers of all protocols. At 0 no content passes.
+	Rate int64
+	// UrgentExceeds means that the rate does not apply to urgent content.
+	UrgentExceeds bool
+}
+
+// payloadShare is the part of the bytes on a wire that is content, if its packets have 1,500 bytes.
+const payloadShare = 0.96
+
+// limit is a rate that is charged first and waited for afterwards, so that the scheduler decides who is next, and
+// not the order of reservations. A nil limiter allows everything, and one with a burst of 0 nothing.
+type limit struct{ *rate.Limiter }
+
+func (b Budget) limit() limit {
+	if !b.Limited {
+		return limit{}
+	}
+	perSecond := float64(b.Rate) * payloadShare
+	return limit{rate.NewLimiter(rate.Limit(perSecond), int(math.Ceil(perSecond/10)))}
+}
+
+func (l limit) applies() bool { return l.Limiter != nil && l.Limit() != rate.Inf }
+
+// never is the delay of a limit that allows nothing.
+const never = time.Duration(math.MaxInt64)
+
+// delay returns how long it takes until all that was charged is paid for.
+func (l limit) delay(now time.Time) time.Duration {
+	if !l.applies() {
+		return 0
+	}
+	if l.Burst() <= 0 || l.Limit() <= 0 {
+		return never
+	}
+	return time.Duration(math.Ceil(max(-l.TokensAt(now), 0) / float64(l.Limit()) * float64(time.Second)))
+}
+
+// charge counts n bytes. A negative number returns bytes that never came.
+func (l limit) charge(now time.Time, n int64) {
+	for n != 0 && l.applies() && l.Burst() > 0 {
+		part := min(n, int64(l.Burst()))
+		l.ReserveN(now, int(part))
+		n -= part
+	}
+}
+
+// requestSize returns how many bytes to request at a time, as a power of two. A receiver can only keep a limit by
+// requesting less, since requested content comes at the full speed of the link. It is what the limit allows in half a
+// second, and beyond one piece in a tenth.
+func (l limit) requestSize() int64 {
+	if !l.applies() {
+		return MaxBlob
+	}
+	perSecond := int64(min(l.Limit(), MaxBlob))
+	return 1 << (bits.Len64(uint64(max(min(perSecond/2, store.PieceSize), perSecond/10, 4*block))) - 1)
+}

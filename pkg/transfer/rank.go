@@ -1,0 +1,149 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"math/bits"
+	"slices"
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
+
+// Rank orders content on a link: the higher priority first, and then the image that lacks less.
+type Rank struct {
+	Priority transferv1.Priority
+	// Left is how many bytes of the whole image are missing. 0 means that it is not known.
+	Left int64
+}
+
+const urgent = transferv1.Priority_PRIORITY_URGENT
+
+// compare returns a negative number if r goes first. Images of about the same size are equal, so that all sites
+// take the blobs of an image in the same order, however far they are.
+func (r Rank) compare(other Rank) int {
+	return cmp.Or(cmp.Compare(other.Priority, r.Priority), cmp.Compare(r.magnitude(), other.magnitude()))
+}
+
+func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
+
+// rankOf returns what a function of a configuration says of a request, with a known priority.
+func rankOf(rank func(Request) Rank, req Request) Rank {
+	r := Rank{Priority: transferv1.Priority_PRIORITY_PUSH}
+	if rank != nil {
+		r = rank(req)
+	}
+	r.Priority = min(max(r.Priority, transferv1.Priority_PRIORITY_BACKLOG), urgent)
+	return r
+}
+
+// askedRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
+// record decides about that.
+func (s *Server) askedRank(req *transferv1.FetchRequest) Rank {
+	r := rankOf(s.cfg.Rank, requestOf(req))
+	if asked := req.GetPriority(); asked > 0 && r.Priority != urgent {
+		r.Priority = min(asked, urgent-1)
+	}
+	r.Left = max(req.GetLeft(), req.GetSize()-req.GetOffset())
+	return r
+}
+
+// requestOf returns what another site requests.
+func requestOf(req *transferv1.FetchRequest) Request {
+	p := req.GetPurpose()
+	return Request{
+		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(),
+		Digest: req.GetDigest(), Size: req.GetSize(),
+	}
+}
+
+// askedKey has the Rank in the context of another site's request, for the flight or the relay that serves it.
+type askedKey struct{}
+
+// askedFor notes the rank with which another site waits for the flight, if ctx is that of its request. The best rank
+// counts for as long as such a site holds the flight.
+func (fl *flight) askedFor(ctx context.Context) {
+	if r, ok := ctx.Value(askedKey{}).(Rank); ok {
+		fl.f.mu.Lock()
+		if fl.asked == (Rank{}) || r.compare(fl.asked) <= 0 || time.Since(fl.askedAt) > linger {
+			fl.asked, fl.askedAt = r, time.Now()
+		}
+		fl.f.mu.Unlock()
+	}
+	if fl.updateRank() {
+		fl.f.reorder()
+	}
+}
+
+// rank returns the rank that updateRank found last.
+func (fl *flight) rank() Rank { return *fl.ranked.Load() }
+
+// updateRank gives the flight the best rank of its holders, and reports whether it has risen. No lock may be held.
+func (fl *flight) updateRank() (risen bool) {
+	fl.ranking.Lock()
+	defer fl.ranking.Unlock()
+	fl.f.mu.Lock()
+	best, reqs := fl.asked, slices.Clone(fl.reqs)
+	fl.f.mu.Unlock()
+	for _, req := range reqs {
+		r := rankOf(fl.f.cfg.Rank, req)
+		if r.Left == 0 && r.Priority == best.Priority {
+			continue // this site fetches it only for others
+		}
+		if r.Left = max(r.Left, fl.left()); r.compare(best) < 0 {
+			best = r
+		}
+	}
+	was := fl.ranked.Swap(&best)
+	return was != nil && best.compare(*was) < 0
+}
+
+// Reorder asks FetcherConfig.Rank again for all flights. Call it when a priority may have risen.
+func (f *Fetcher) Reorder() {
+	risen := false
+	for _, fl := range f.allFlights() {
+		risen = fl.updateRank() || risen
+	}
+	if risen {
+		f.reorder()
+	}
+}
+
+func (f *Fetcher) reorder() {
+	f.slots.reorder()
+	f.link.reorder()
+}
+
+// smallShare is the part of a link that goes to the request that has waited longest, as 1/smallShare.
+const smallShare = 32
+
+// share keeps a queue from starving its last entries.
+type share struct {
+	overtaken int64 // how much has gone before the oldest entry
+}
+
+// pick returns the entry that is next, among those in a queue that may go: mostly the first by an order, but for a
+// small share the oldest. It returns nil if none may go. Call took with the other result if the entry then goes.
+func pick[T any](s *share, queue []*T, may func(*T) bool, order func(a, b *T) int, size func(*T) int64) (
+	next *T, isOldest bool) {
+	var oldest *T
+	for _, one := range queue {
+		switch {
+		case !may(one):
+		case oldest == nil:
+			oldest, next = one, one
+			if s.overtaken >= (smallShare-1)*size(one) {
+				return one, true
+			}
+		case order(one, next) < 0:
+			next = one
+		}
+	}
+	return next, next == oldest
+}
+
+func (s *share) took(size int64, isOldest bool) {
+	if s.overtaken += size; isOldest {
+		s.overtaken = 0
+	}
+}

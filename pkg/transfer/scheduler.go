@@ -1,0 +1,299 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// scheduler decides which content uses a link next, and when. A Fetcher has one for its requests, and a Server has
+// one for the pieces that it sends.
+//
+// Each of them waits for a turn. A turn begins when the limits have paid for all earlier ones, and when the pacer has
+// room for it. Among the turns that may begin, the highest priority goes first. Within a priority, groups get equal
+// shares. Then the smaller image goes first, and then the blob that lacks less, so that blobs finish one after another
+// and can be passed on. A small share goes to the turn that has waited longest.
+type scheduler struct {
+	configured limit // applies to all turns; its owner may change it
+
+	mu      sync.Mutex
+	budget  Budget
+	allowed limit // by the budget
+	pacer   pacer
+	waiting []*turn
+	loose   map[*turn]bool // those that have left the pacer, and whose content may come at any time
+	share   share
+	served  map[string]int64 // by group: where its last turn ended, on the scale of front
+	front   int64            // where the last turn began that was chosen by the order
+	timer   *time.Timer      // for the limits
+}
+
+// wish is what a turn is asked for.
+type wish struct {
+	rank     func() Rank
+	group    string // that gets the content, if several share the link
+	off      int64
+	left     func() int64 // of the blob; nil: not known
+	size     int64        // bytes that it wants; once it has begun, those that it may have
+	divides  bool         // it takes less than it wants
+	budgeted bool         // the budget applies
+	paced    bool         // the pacer applies
+	// recall ends a request that is to be sent again, with a new turn. It may be nil.
+	recall func()
+}
+
+// turn is the permission for one request or piece.
+type turn struct {
+	wish
+	s     *scheduler
+	ready chan struct{}
+
+	// The following fields are guarded by scheduler.mu.
+	ranked  Rank  // at the last grant while it waited
+	lacks   int64 // likewise: what left returned
+	start   int64 // likewise: its place on the scale of scheduler.front
+	paid    int64 // bytes that were charged and have not arrived
+	lease   lease // its part of the pacer's window
+	overdue *time.Timer
+}
+
+// take waits for the turn of a request. The caller must end it.
+func (s *scheduler) take(ctx context.Context, w wish) (*turn, error) {
+	t := &turn{wish: w, s: s, ready: make(chan struct{})}
+	s.change(func() { s.waiting = append(s.waiting, t) })
+	select {
+	case <-t.ready:
+		return t, nil
+	case <-ctx.Done():
+		t.end()
+		return nil, context.Cause(ctx)
+	}
+}
+
+// spend waits for a turn whose bytes are sent at once.
+func (s *scheduler) spend(ctx context.Context, w wish) error {
+	_, err := s.take(ctx, w)
+	return err
+}
+
+// change calls fn with the lock, and then begins the turns that can begin.
+func (s *scheduler) change(fn func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fn()
+	if s.timer != nil {
+		s.timer.Stop()
+	}
+	now := time.Now()
+	for len(s.waiting) > 0 && s.grant(now) {
+	}
+	if len(s.waiting) == 0 {
+		return
+	}
+	// Only the limits need a timer. The pacer gets room when a turn changes, and a budget of 0 ends in setBudget.
+	if d := cmp.Or(min(s.configured.delay(now), configuredPoll), s.allowed.delay(now)); d > 0 && d != never {
+		s.timer = time.AfterFunc(d, func() { s.change(func() {}) })
+	}
+}
+
+// grant begins the next turn, if there is one that can.
+func (s *scheduler) grant(now time.Time) bool {
+	if s.configured.delay(now) > 0 {
+		return false
+	}
+	for _, t := range s.waiting {
+		t.ranked, t.start = t.rank(), max(s.served[t.group], s.front)
+		if t.left != nil {
+			t.lacks = t.left()
+		}
+	}
+	spent := s.allowed.delay(now) > 0
+	may := func(t *turn) bool { return !spent || !s.budgets(t) }
+	t, oldest := pick(&s.share, s.waiting, may, (*turn).compare, s.sizeOf)
+	if t != nil && t.paced && !s.pacer.hasRoom(t.ranked.Priority, s.sizeOf(t)) {
+		t, oldest = pick(&s.share, s.waiting, func(t *turn) bool { return !t.paced && may(t) }, (*turn).compare, s.sizeOf)
+	}
+	if t == nil {
+		return false
+	}
+	if t.size = s.sizeOf(t); t.paced {
+		t.lease = s.pacer.begin(t.ranked.Priority, t.size)
+		t.size, t.overdue = t.lease.size, time.AfterFunc(s.pacer.patience(), t.expire)
+	}
+	t.budgeted, t.paid = s.budgets(t), t.size
+	s.charge(t, now, t.size)
+	s.share.took(t.size, oldest)
+	s.serve(t)
+	s.waiting = without(s.waiting, t)
+	close(t.ready)
+	return true
+}
+
+func (t *turn) compare(other *turn) int {
+	return cmp.Or(cmp.Compare(other.ranked.Priority, t.ranked.Priority), cmp.Compare(t.start, other.start),
+		t.ranked.compare(other.ranked), cmp.Compare(t.lacks, other.lacks), cmp.Compare(t.off, other.off))
+}
+
+// serve counts a turn towards the share of its group. A group saves nothing up while it has nothing to send.
+func (s *scheduler) serve(t *turn) {
+	s.front = t.start
+	for _, other := range s.waiting {
+		if other.ranked.Priority >= t.ranked.Priority {
+			s.front = min(s.front, other.start)
+		}
+	}
+	maps.DeleteFunc(s.served, func(_ string, at int64) bool { return at <= s.front })
+	if s.served == nil {
+		s.served = map[string]int64{}
+	}
+	s.served[t.group] = t.start + t.size
+}
+
+// budgets reports whether the budget applies to a turn.
+func (s *scheduler) budgets(t *turn) bool {
+	return t.budgeted && !(s.budget.UrgentExceeds && t.ranked.Priority == urgent)
+}
+
+// sizeOf returns how many bytes a turn gets if it begins now.
+func (s *scheduler) sizeOf(t *turn) int64 {
+	if !t.divides {
+		return t.size
+	}
+	size := min(t.size, s.configured.requestSize())
+	if s.budgets(t) {
+		size = min(size, s.allowed.requestSize())
+	}
+	if t.paced {
+		size = min(size, s.pacer.requestSize())
+	}
+	return size
+}
+
+// requestSize returns the most bytes that a turn would get now.
+func (s *scheduler) requestSize(w wish) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w.size = MaxBlob
+	return s.sizeOf(&turn{wish: w, ranked: w.rank()})
+}
+
+func (s *scheduler) charge(t *turn, now time.Time, n int64) {
+	s.configured.charge(now, n)
+	if t.budgeted {
+		s.allowed.charge(now, n)
+	}
+}
+
+// configuredPoll is how soon a waiting turn notices that the configured limit was changed.
+const configuredPoll = 250 * time.Millisecond
+
+// setBudget replaces the budget.
+func (s *scheduler) setBudget(b Budget) {
+	s.change(func() {
+		if b == s.budget {
+			return
+		}
+		s.budget, s.allowed = b, b.limit()
+		for t := range s.loose {
+			if b.Limited {
+				t.recall()
+			}
+		}
+	})
+}
+
+// overtakes reports whether turns of a lower rank wait.
+func (s *scheduler) overtakes(r Rank) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.waiting, func(t *turn) bool { return r.compare(t.rank()) < 0 })
+}
+
+// stopped reports whether the budget lets no content pass.
+func (s *scheduler) stopped() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.budget.Limited && s.budget.Rate <= 0
+}
+
+// reorder is called when a rank has risen. A source that keeps a request waiting must learn the new priority.
+func (s *scheduler) reorder() {
+	s.change(func() {
+		for t := range s.loose {
+			if t.rank().Priority > t.ranked.Priority {
+				t.recall()
+			}
+		}
+	})
+}
+
+// linkRate returns the bytes per second at which the link was last seen full, or 0.
+func (s *scheduler) linkRate() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pacer.rate
+}
+
+// lookedUp records how long the source has waited for its registry before its first answer.
+func (t *turn) lookedUp(took time.Duration) {
+	if t.paced {
+		t.s.change(func() { t.s.pacer.lookedUp(took) })
+	}
+}
+
+// got records a message of n bytes.
+func (t *turn) got(n int64) {
+	t.s.change(func() {
+		t.s.charge(t, time.Now(), max(n-t.paid, 0))
+		if t.paid = max(t.paid-n, 0); t.paced {
+			t.s.pacer.got(&t.lease, n)
+		}
+	})
+}
+
+// expire takes a turn that lasts too long out of the pacer, so that one request without an answer holds up no other.
+func (t *turn) expire() {
+	t.s.change(func() {
+		if t.s.pacer.expire(&t.lease) {
+			t.loosen()
+		}
+	})
+}
+
+// pause notes that the source waits for the content itself. The request goes on, and is charged when its bytes come.
+func (t *turn) pause() {
+	t.s.change(func() {
+		t.giveBack()
+		t.loosen()
+	})
+}
+
+func (t *turn) loosen() {
+	if t.s.loose == nil {
+		t.s.loose = map[*turn]bool{}
+	}
+	if t.recall != nil {
+		t.s.loose[t] = true
+	}
+}
+
+// end ends the turn. Bytes that have not arrived are not charged.
+func (t *turn) end() {
+	t.s.change(func() {
+		t.giveBack()
+		t.s.waiting = without(t.s.waiting, t)
+		delete(t.s.loose, t)
+	})
+}
+
+func (t *turn) giveBack() {
+	t.s.charge(t, time.Now(), -t.paid)
+	t.paid = 0
+	t.s.pacer.release(&t.lease)
+	if t.overdue != nil {
+		t.overdue.Stop()
+	}
+}

@@ -1,0 +1,100 @@
+package transfer
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// slots bounds the flights that run at once, and with them the streams and the reserved space of the spool.
+//
+// Each priority has its own slots for large and for small blobs. Flights of much larger images do not count against
+// a smaller one, since nothing can take a slot away from them.
+type slots struct {
+	large, small int
+
+	mu               sync.Mutex
+	running, waiting []*slot
+	share            share
+}
+
+type slot struct {
+	fl    *flight
+	rank  Rank // of the flight, at the last grant
+	ready chan struct{}
+}
+
+// acquire waits for a slot. The caller must release it.
+func (s *slots) acquire(fl *flight) (release func(), err error) {
+	fl.queued.Store(true)
+	defer fl.queued.Store(false)
+	mine := &slot{fl: fl, ready: make(chan struct{})}
+	s.change(func() { s.waiting = append(s.waiting, mine) })
+	release = func() {
+		s.change(func() { s.waiting, s.running = without(s.waiting, mine), without(s.running, mine) })
+	}
+	select {
+	case <-mine.ready:
+		return release, nil
+	case <-fl.ctx.Done():
+		release()
+		return nil, context.Cause(fl.ctx)
+	}
+}
+
+func (s *slots) reorder() { s.change(func() {}) }
+
+// change calls fn, and then starts the flights that may run.
+func (s *slots) change(fn func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fn()
+	var ahead slotCounts
+	for _, one := range s.running {
+		one.rank = one.fl.rank()
+		ahead.add(one)
+	}
+	for _, one := range s.waiting {
+		one.rank = one.fl.rank()
+	}
+	free := func(one *slot) bool {
+		if one.fl.size >= SmallBlob {
+			return ahead.of(one)[0] < s.large
+		}
+		return ahead.of(one)[0] < s.small
+	}
+	for {
+		next, oldest := pick(&s.share, s.waiting, free, func(a, b *slot) int { return a.rank.compare(b.rank) },
+			func(*slot) int64 { return 1 })
+		if next == nil {
+			return
+		}
+		s.share.took(1, oldest)
+		s.waiting, s.running = without(s.waiting, next), append(s.running, next)
+		ahead.add(next)
+		close(next.ready)
+	}
+}
+
+// slotCounts has the number of running flights that count against a flight: by the kind of its blob, its priority,
+// and the size of its image in powers of eight.
+type slotCounts [2][urgent + 1][22]int
+
+// of returns the count for a slot, followed by those for larger images.
+func (c *slotCounts) of(s *slot) []int {
+	return c[min(s.fl.size/SmallBlob, 1)][s.rank.Priority][s.rank.magnitude()/3:]
+}
+
+func (c *slotCounts) add(s *slot) {
+	counts := c.of(s)
+	for i := range counts {
+		counts[i]++
+	}
+}
+
+func without[T comparable](list []T, one T) []T {
+	if i := slices.Index(list, one); i >= 0 {
+		return slices.Delete(list, i, i+1)
+	}
+	return list
+}
