@@ -82,6 +82,8 @@ var Methods = map[string]Method{
 	adminService + "Conflicts": {Agents: Members, Verb: View},
 	adminService + "Deletions": {Agents: Members, Verb: View},
 	adminService + "Rollouts":  {Agents: Members, Verb: View},
+	adminService + "Links":     {Agents: Members | Above, Verb: View},
+	adminService + "Budgets":   {Agents: Members, Verb: View},
 	adminService + "Policies":  {Agents: Members, Verb: View},
 	adminService + "Plans":     {Agents: Members, Verb: View},
 	adminService + "View":      {Agents: Members | Above, Verb: View},
@@ -101,6 +103,7 @@ var Methods = map[string]Method{
 	adminService + "StartRollout":     {Agents: Members, Verb: Publish},
 	adminService + "SteerRollout":     {Agents: Members, Verb: Publish, VerbOf: steerVerb},
 
+	adminService + "OverrideRate": {Agents: Members | Above, Verb: Operate},
 	adminService + "SetFreeze":    {Agents: Members | Above, Verb: Operate},
 	adminService + "AddMember":    {Agents: Members | Above, Verb: Operate, VerbOf: newSiteVerb},
 	adminService + "RemoveMember": {Agents: Members, Verb: Operate},
@@ -122,6 +125,7 @@ var Methods = map[string]Method{
 	adminService + "Calls":          {Agents: Members, Verb: Operate, Reads: true},
 	adminService + "SaveCatalog":    {Agents: Members, Verb: Administer, Reads: true},
 	adminService + "RestoreCatalog": {Agents: Members, Verb: Administer},
+	adminService + "SetBudgets":     {Agents: Members, Verb: Administer},
 	adminService + "SetPolicies":    {Agents: Members, Verb: Administer},
 	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // others rely on its gates
 	adminService + "SetAccess":      {Agents: Members, Verb: Administer},
