@@ -42,7 +42,9 @@ func (a *Agent) build() error {
 	if err := a.openState(); err != nil {
 		return err
 	}
-	neighbors := &source.Neighbors{Config: a.Config, Node: a.Node, Names: a.Names.Rules, Dial: a.Peers.Transfer, Env: a.env}
+	neighbors := &source.Neighbors{
+		Config: a.Config, Node: a.Node, Names: a.Names.Rules, Dial: a.Peers.Transfer, DialMore: a.Peers.TransferOn, Env: a.env,
+	}
 	underway, promotions := new(deliver.Underway), new(promoted.Index)
 	address, err := a.openRegistry(neighbors, underway)
 	if err != nil {

@@ -69,6 +69,9 @@ type download struct {
 	client   transferv1.TransferServiceClient
 	segs     *segments
 	accepted func()
+	widen    func()          // starts the additional streams of a long link
+	wanted   context.Context // ends when all segments are taken
+	drained  func()
 	peer     *peer
 }
 
@@ -99,11 +102,18 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 		fl.mu.Unlock()
 	}
 	g, ctx := errgroup.WithContext(routed)
-	moreStreams := sync.OnceFunc(func() {
-		for range fl.f.cfg.Streams - 1 {
-			g.Go(func() error { return d.stream(ctx) })
-		}
-	})
+	d.wanted, d.drained = context.WithCancel(ctx)
+	defer d.drained()
+	streams := fl.f.cfg.Streams
+	start := func(from, to int) func() {
+		return sync.OnceFunc(func() {
+			for n := from; n < to; n++ {
+				g.Go(func() error { return d.stream(ctx, n) })
+			}
+		})
+	}
+	moreStreams := start(1, streams)
+	d.widen = start(streams, 2*streams)
 	d.accepted = sync.OnceFunc(func() {
 		fl.upstream.Store(src.Upstream)
 		fl.start()
@@ -113,7 +123,7 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 		if src.Upstream && fl.f.link.overtakes(fl.rank()) {
 			moreStreams()
 		}
-		return d.stream(ctx)
+		return d.stream(ctx, 0)
 	})
 	err = g.Wait()
 	fl.upstream.Store(false)
@@ -136,11 +146,18 @@ func (d *download) wish(off, size int64) wish {
 	}
 }
 
-// stream fetches one segment after another.
-func (d *download) stream(ctx context.Context) error {
+// stream is the n-th of the download, and fetches one segment after another.
+func (d *download) stream(ctx context.Context, n int) error {
+	f, client := d.fl.f, d.client
+	spreads := n > 0 && d.src.Upstream && d.fl.size >= SmallBlob && f.cfg.DialMore != nil
 	for {
-		seg, ok := d.segs.next(d.fl.f.link.requestSize(d.wish(0, 0)))
+		if spreads && f.link.isLong() {
+			d.widen()
+			client, spreads = d.connect(n), false
+		}
+		seg, ok := d.segs.next(f.link.requestSize(d.wish(0, 0)))
 		if !ok {
+			d.drained()
 			return nil
 		}
 		if w := d.fl.window; d.fl.passing {
@@ -148,10 +165,29 @@ func (d *download) stream(ctx context.Context) error {
 				return &localError{err}
 			}
 		}
-		if err := d.fetch(ctx, seg); err != nil {
+		if err := d.fetch(ctx, client, seg); err != nil {
 			return err
 		}
 	}
+}
+
+// connect returns a client on a connection of the n-th stream's own, or else the common one. It requests the empty
+// range at the end of the blob, so that no turn waits for the handshake.
+func (d *download) connect(n int) transferv1.TransferServiceClient {
+	client, err := d.fl.f.cfg.DialMore(d.wanted, d.src.Addr, n)
+	if err != nil {
+		return d.client
+	}
+	stream, err := client.Fetch(d.wanted, &transferv1.FetchRequest{
+		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(), Digest: d.fl.digest, Size: d.fl.size, Offset: d.fl.size,
+	})
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if !errors.Is(err, io.EOF) {
+		return d.client
+	}
+	return client
 }
 
 // segment returns segmentSize, or less if the window could not hold several segments of that size.
@@ -166,13 +202,14 @@ func (fl *flight) segment() int64 {
 // request is the state of a stream while it fetches one segment.
 type request struct {
 	expected
-	turn *turn
+	client transferv1.TransferServiceClient
+	turn   *turn
 }
 
 // fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
 // complete blocks are kept.
-func (d *download) fetch(ctx context.Context, seg store.Range) (err error) {
-	r := &request{expected: expected{pos: seg.Off}}
+func (d *download) fetch(ctx context.Context, client transferv1.TransferServiceClient, seg store.Range) (err error) {
+	r := &request{expected: expected{pos: seg.Off}, client: client}
 	for end := seg.Off + seg.Len; r.pos < end && err == nil; {
 		err = d.fetchInTurn(ctx, r, end)
 		kept := d.fl.parts.kept(r.pos)
@@ -208,7 +245,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 	w := newWatch(d.peer, d.fl.f.cfg.Stall, cancel)
 	defer w.disarm()
 	w.arm()
-	stream, err := d.client.Fetch(ctx, &transferv1.FetchRequest{
+	stream, err := r.client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
 		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
 		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,

@@ -63,6 +63,9 @@ type FetcherConfig struct {
 	// Dial returns a client for an address. It is called often, so it should keep and share connections. They
 	// must be made with DialOptions.
 	Dial func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
+	// DialMore is Dial for the n-th additional connection to an address, from 1 on. A large blob uses them on a long
+	// link, with twice as many streams. It may be nil.
+	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
 	// Rank returns the rank of a request now. It is called often, and must not block. If it is nil, all requests have

@@ -18,6 +18,9 @@ const (
 	leastRate = 8 << 10
 	// longestTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
 	longestTrip = 15 * time.Second
+	// longTrip is the round trip from which a link is long, and longRequest the least size of a request there.
+	longTrip    = 100 * time.Millisecond
+	longRequest = 64 << 10
 	// growth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
 	// let a burst pass at full speed, so one answer proves little.
 	growth = 3
@@ -81,8 +84,16 @@ func (p *pacer) requestSize() int64 {
 		p.trip, p.lookup, p.probed, p.used = 0, 0, time.Time{}, time.Now()
 		p.setWindow(0)
 	}
-	return 1 << (bits.Len64(uint64(p.window)) - 2)
+	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
+	if p.isLong() {
+		return max(half/4, longRequest) // one for each connection
+	}
+	return half
 }
+
+// isLong reports whether one connection may be unable to fill the link. A sender has at most a few megabytes under
+// way on each, and much less after a loss.
+func (p *pacer) isLong() bool { return p.trip-p.lookup >= longTrip && p.window >= 2*longRequest }
 
 // openFrom returns the bytes that requests of at least some priority still expect.
 func (p *pacer) openFrom(least transferv1.Priority) (n int64) {

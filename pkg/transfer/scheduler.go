@@ -230,6 +230,12 @@ func (s *scheduler) reorder() {
 	})
 }
 
+func (s *scheduler) isLong() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pacer.isLong()
+}
+
 // linkRate returns the bytes per second at which the link was last seen full, or 0.
 func (s *scheduler) linkRate() int64 {
 	s.mu.Lock()

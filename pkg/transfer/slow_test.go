@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // slowTree is headquarters with some blobs, and a province behind a link.
@@ -232,6 +233,33 @@ func TestSlowLink_SmallBlobGoesFirst(t *testing.T) {
 			s.gd.mustFetch(t, small)
 			if took := time.Since(began); took > 12*time.Second {
 				t.Errorf("hangs=%v: the small blob took %s", hangs, took)
+			}
+		})
+	}
+}
+
+// A link that one connection can't fill gets more, unless they are refused. A short link keeps one.
+func TestLongLink(t *testing.T) {
+	for _, c := range []struct {
+		delay       time.Duration
+		refused     bool
+		least, most float64 // times the rate of one connection
+	}{{160 * time.Millisecond, false, 4, 8}, {160 * time.Millisecond, true, 0.9, 1}, {20 * time.Millisecond, false, 0.9, 1}} {
+		synctest.Test(t, func(t *testing.T) {
+			rate := kbit(2000)
+			s := newSlowTree(t, &link{rate: rate, delay: c.delay}, 1, 16<<20)
+			for n := 1; n < 8 && !c.refused; n++ {
+				s.links[fmt.Sprint("hq-a", n)] = &link{rate: rate, delay: c.delay}
+				s.serve(fmt.Sprint("hq-a", n), s.hq.server)
+			}
+			gx := newSite(s.fabric, "hq/gx", "gx-a", upstream("hq-a"), func(fc *transfer.FetcherConfig, _ *transfer.ServerConfig) {
+				fc.DialMore = func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error) {
+					return s.dial(ctx, fmt.Sprint(addr, n))
+				}
+			})
+			got := float64(s.size) / s.fetchAll(gx).Seconds() / float64(rate)
+			if got < c.least || got > c.most || gx.received("hq-a") != s.size {
+				t.Errorf("%+v: %.2f × the rate, and %d bytes", c, got, gx.received("hq-a"))
 			}
 		})
 	}

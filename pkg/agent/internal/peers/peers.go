@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
@@ -34,9 +35,13 @@ type lane int
 
 const (
 	laneControl lane = iota
-	laneContent
 	laneTunnel
+	laneContent // and all higher ones, on long links
 )
+
+// contentIdle is how long a connection for content stays open without a call. To keep it alive costs bytes, and a
+// firewall would forget a silent one.
+const contentIdle = 30 * time.Second
 
 type peerKey struct {
 	addr string
@@ -119,6 +124,9 @@ func (p *Peers) in(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	}
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
 	opts = append(opts, callerr.Options(p.dialWatched, creds)...)
+	if lane >= laneContent {
+		opts = append(opts, grpc.WithIdleTimeout(contentIdle))
+	}
 	if p.counted != nil {
 		opts = append(opts, grpc.WithStatsHandler(p.counted(addr)))
 	}
@@ -161,8 +169,13 @@ func (p *Peers) related(id identity.ID) error {
 }
 
 // Transfer returns a client for the content of the agent at an address.
-func (p *Peers) Transfer(_ context.Context, addr string) (transferv1.TransferServiceClient, error) {
-	c, err := p.in(laneContent, addr)
+func (p *Peers) Transfer(ctx context.Context, addr string) (transferv1.TransferServiceClient, error) {
+	return p.TransferOn(ctx, addr, 0)
+}
+
+// TransferOn is Transfer on the n-th additional connection.
+func (p *Peers) TransferOn(_ context.Context, addr string, n int) (transferv1.TransferServiceClient, error) {
+	c, err := p.in(laneContent+lane(n), addr)
 	if err != nil {
 		return nil, err
 	}

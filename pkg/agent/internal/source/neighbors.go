@@ -33,11 +33,12 @@ type Node interface {
 // Neighbors knows which other sites may be asked for content, in which order, and how to reach them. It has no
 // state.
 type Neighbors struct {
-	Config *config.Config
-	Node   Node
-	Names  *rename.Map // nil if the registry uses the names of the catalog
-	Dial   func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
-	Env    *env.Env
+	Config   *config.Config
+	Node     Node
+	Names    *rename.Map // nil if the registry uses the names of the catalog
+	Dial     func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
+	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
+	Env      *env.Env
 }
 
 // memberTimeout bounds the question whether other members have a blob. A connection notices a dead one much later.
@@ -144,6 +145,14 @@ func (n *Neighbors) DialTransfer(ctx context.Context, addr string) (transferv1.T
 		return nil, fmt.Errorf("%w: group %s is no longer attached here", transfer.ErrUnavailable, group)
 	}
 	return transferv1.NewTransferServiceClient(t.Conn), nil
+}
+
+// dialMore returns a client on an additional connection. A child group has only its tunnel.
+func (n *Neighbors) dialMore(ctx context.Context, addr string, i int) (transferv1.TransferServiceClient, error) {
+	if n.DialMore == nil || strings.HasPrefix(addr, BelowScheme) {
+		return n.DialTransfer(ctx, addr)
+	}
+	return n.DialMore(ctx, addr, i)
 }
 
 // otherMembers returns the other members of this group as sources.

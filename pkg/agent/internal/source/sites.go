@@ -32,7 +32,7 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
 	cfg.Sources, cfg.Resort, cfg.Dial = n.Sources, n.FindBelow, n.DialTransfer
 	x = &Sites{Neighbors: n, Local: l, Refs: table}
-	cfg.Rank = x.rank
+	cfg.Rank, cfg.DialMore = x.rank, n.dialMore
 	x.Fetcher, err = transfer.NewFetcher(cfg)
 	return x, err
 }
