@@ -43,6 +43,7 @@ const (
 	transferService = "/fanout.transfer.v1.TransferService/"
 	adminService    = "/fanout.admin.v1.AdminService/"
 	joinService     = "/fanout.join.v1.JoinService/"
+	seedService     = "/fanout.seed.v1.SeedService/"
 )
 
 // Methods has every method that an agent serves.
@@ -115,6 +116,10 @@ var Methods = map[string]Method{
 	adminService + "TakeOver":     {Agents: Members, Verb: Administer},
 	adminService + "Tokens":       {Agents: Members, Verb: View},
 	adminService + "DeleteToken":  {Agents: Members, Verb: Operate},
+
+	seedService + "ListSeed":   {Agents: Members, Verb: View},
+	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // only this role is limited to repositories
+	seedService + "ImportSeed": {Verb: Operate},
 
 	// The requests prove themselves. Agents forward them for sites that have no certificate.
 	joinService + "Join":  {Agents: Members | Below},

@@ -11,6 +11,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -24,6 +25,7 @@ func TestMethods_AllHaveARow(t *testing.T) {
 	treev1.RegisterTreeServiceServer(s, treev1.UnimplementedTreeServiceServer{})
 	transferv1.RegisterTransferServiceServer(s, transferv1.UnimplementedTransferServiceServer{})
 	joinv1.RegisterJoinServiceServer(s, joinv1.UnimplementedJoinServiceServer{})
+	seedv1.RegisterSeedServiceServer(s, seedv1.UnimplementedSeedServiceServer{})
 	healthv1.RegisterHealthServer(s, health.NewServer())
 	served := map[string]bool{}
 	for service, info := range s.GetServiceInfo() {
