@@ -78,7 +78,7 @@ var onlyIn = []struct {
 
 // pure packages get all inputs as arguments.
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/condition", "internal/grouppath", "internal/textfile",
-	"internal/pattern", "internal/phrase", "internal/budget", "internal/tagfilter", "internal/tagorder"}
+	"internal/pattern", "internal/phrase", "internal/tagfilter", "internal/tagorder"}
 
 // impure lists imports that a pure package may not use.
 var impure = []string{

@@ -3,6 +3,7 @@ package budget
 
 import (
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -49,16 +50,25 @@ func Link(b *catalogv1.Budget, override *catalogv1.RateOverride) Schedule {
 }
 
 // Children returns the schedule of all links to a group's children together. b may be nil.
-func Children(b *catalogv1.Budget) Schedule { return Schedule{Periods: b.GetChildren(), Zone: zoneOf(b)} }
+func Children(b *catalogv1.Budget) Schedule {
+	return Schedule{Periods: b.GetChildren(), Zone: zoneOf(b)}
+}
 
 // zoneOf returns UTC for a zone that this version does not know. Headquarters refuses those that it does not know.
 func zoneOf(b *catalogv1.Budget) *time.Location {
+	if zone, ok := zones.Load(b.GetTimezone()); ok {
+		return zone.(*time.Location)
+	}
 	zone, err := time.LoadLocation(b.GetTimezone())
 	if err != nil {
 		return time.UTC
 	}
+	zones.Store(b.GetTimezone(), zone)
 	return zone
 }
+
+// zones keeps the zones by name, since loading one reads a file.
+var zones sync.Map
 
 const minutesOfDay = 24 * 60
 
