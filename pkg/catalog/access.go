@@ -54,6 +54,9 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		if next.Authority = m.access.GetAuthority(); m.access.GetDecided() || len(next.Revocations) == 0 {
 			next.Revocations = m.access.GetRevocations()
 		}
+		if m.level >= LifecycleLevel {
+			next.Budgets = m.access.GetBudgets()
+		}
 		next.Decided = true
 	}
 	if err := validateAccess(next); err != nil {
@@ -73,6 +76,7 @@ func AccessChanges(held, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
+		tables[0].Budgets = nil // older members would keep them
 	}
 	if held.GetDecided() && sameAccess(held, tables[0]) && !samePeople(held, tables[0]) {
 		between := proto.CloneOf(tables[0])

@@ -148,6 +148,8 @@ type state struct {
 	freeze       *catalogv1.Freeze   // of this group; nil if none
 	freezesAbove []*catalogv1.Freeze // by group; replaced, never modified
 
+	rateOverride *catalogv1.RateOverride // of this group; nil if none
+
 	access *catalogv1.Access      // nil: never set; replaced, never modified
 	tokens []*catalogv1.JoinToken // by group and site; replaced, never modified
 
@@ -312,6 +314,10 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.setFreezesAbove(k.SetFreezesAbove.GetFreezes())
 	case *catalogv1.Change_SetAccess:
 		err = m.setAccess(k.SetAccess, actor)
+	case *catalogv1.Change_SetBudgets:
+		err = m.setBudgets(k.SetBudgets.GetBudgets(), actor)
+	case *catalogv1.Change_SetRateOverride:
+		err = m.setRateOverride(k.SetRateOverride.GetOverride())
 	case *catalogv1.Change_ReplaceRecords:
 		refs, err = m.replaceRecords(k.ReplaceRecords)
 	case *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken, *catalogv1.Change_UseToken,

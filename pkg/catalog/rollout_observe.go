@@ -106,8 +106,12 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 
 // DeadlineCounts reports whether passing time counts for a group's deadline: from its release until it has
 // the target, also during a rollback, and from the opening of its wave until its content has arrived. While
-// the rollout is paused, only groups that were released have a deadline.
+// the rollout is paused, only groups that were released have a deadline. Time does not count while a budget
+// stops the group's content.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if strings.HasPrefix(g.GetReason(), WaitsForBudget) {
+		return false
+	}
 	open := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave() &&
 		r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
 	switch g.GetPhase() {

@@ -55,7 +55,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Policies:  s.policies, Freeze: s.freeze, FreezesAbove: s.freezesAbove,
 		Level: s.groupLevel, Progress: s.progress, Served: s.served,
 		Access: s.access, Tokens: s.tokens, Plans: s.plans, Archived: lastArchived(s.archived, maxArchiveSaved),
-		Released: s.released, Undone: s.undone,
+		Released: s.released, Undone: s.undone, RateOverride: s.rateOverride,
 	}
 	if s.groupLevel > 0 {
 		header.Format = leveledFormat
@@ -379,7 +379,10 @@ func (m *Machine) restoreDelivery(h *catalogv1.SnapshotHeader) error {
 		return corrupt("%v", err)
 	}
 	m.access, m.tokens, m.plans, m.archived, m.released = h.Access, h.Tokens, h.Plans, h.Archived, h.Released
-	m.undone = h.Undone
+	if err := validateRateOverride(h.RateOverride); err != nil {
+		return corrupt("%v", err)
+	}
+	m.undone, m.rateOverride = h.Undone, h.RateOverride
 	return nil
 }
 

@@ -27,6 +27,9 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	if c.GetUnpublish().GetPurge() && l.n.Catalog().Level() < catalog.LifecycleLevel {
 		return refused("images can't be purged yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
+	if (c.GetSetBudgets() != nil || c.GetSetRateOverride() != nil) && l.n.Catalog().Level() < catalog.LifecycleLevel {
+		return refused("budgets can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	}
 	switch c.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:

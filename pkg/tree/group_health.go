@@ -88,6 +88,9 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(time.Now()) {
 		h.Freeze = f
 	}
+	if o := snap.RateOverride(); o.GetUntil().AsTime().After(time.Now()) {
+		h.RateOverride = o
+	}
 	for _, s := range h.Sites {
 		site, _ := l.table.Site(s.Site)
 		state, reason := site.GetState(), site.GetReason()

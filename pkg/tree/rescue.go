@@ -53,6 +53,13 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 				SetRevocation: &catalogv1.SetRevocation{Revocation: r}}})
 		}
 	}
+	if budgets := saved.Budgets(); len(budgets) > 0 {
+		part := &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}}
+		if err := l.checkAccessLevel(part); err != nil {
+			return nil, err
+		}
+		parts = append(parts, part)
+	}
 	for _, p := range saved.Plans() {
 		part := &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{
 			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}}
@@ -120,7 +127,7 @@ func restorable(saved *catalog.Snapshot) error {
 // restoreRefusal adds to a refusal of the catalog what an operator can do about it.
 func restoreRefusal(err error) error {
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, catalog.ErrUnchanged): // somebody has applied the same file before
 		return nil
 	case errors.Is(err, catalog.ErrFounded):
 		return refused("%v. To start with an empty one, stop all agents of headquarters, move the dataDir of "+

@@ -48,6 +48,8 @@ type Roster struct {
 	Split string
 	// Cloned names two agents that claim to be one member of this group; "" if none are known.
 	Cloned string
+	// Senders are the sites that share the budget for the group's children now.
+	Senders []string
 	// IsRoot and IsCarrier describe this site.
 	IsRoot, IsCarrier bool
 }
@@ -64,7 +66,7 @@ func (n *Node) Roster() Roster {
 	r.Root, _ = n.rootSite()
 	r.RootAddr = n.rootAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing = sharing(told, n.cfg.Shared)
+	r.Sharing, r.Senders = sharing(told, n.cfg.Shared), told.GetSenders()
 	return r
 }
 
@@ -159,7 +161,11 @@ func (l *leadership) makeRoster() *treev1.Roster {
 			continue
 		}
 		p := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
-		if h, live := l.table.Site(m.Site); relays || live && h.GetRegistryOk() {
+		h, live := l.table.Site(m.Site)
+		if live && h.GetSending() {
+			r.Senders = append(r.Senders, m.Site)
+		}
+		if relays || live && h.GetRegistryOk() {
 			p.Well = true
 			working = append(working, p)
 			if r.Carrier == "" || m.Site == n.cfg.Site {

@@ -1,0 +1,115 @@
+package catalog
+
+import (
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// MaxRateOverride is the longest time for which a group can override its budget.
+	MaxRateOverride = 7 * 24 * time.Hour
+	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. That time does not count
+	// for the group's deadline. Headquarters' root observes it only from LifecycleLevel on.
+	WaitsForBudget = "waits for a budget: "
+	// maxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
+	maxBudgetBytes = maxAccess / 4
+	// maxPeriods bounds a schedule.
+	maxPeriods   = 64
+	minutesOfDay = 24 * 60
+)
+
+// setBudgets replaces the budgets. They are a part of the access table, which takes them to all groups.
+func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
+	next := proto.CloneOf(&catalogv1.SetBudgets{Budgets: list})
+	switch {
+	case m.level < LifecycleLevel:
+		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
+	case !m.founded:
+		return refuse(ErrNotHeadquarters, "budgets are set at headquarters only")
+	case proto.Equal(next, &catalogv1.SetBudgets{Budgets: m.access.GetBudgets()}):
+		return refuse(ErrUnchanged, "these budgets already apply")
+	case proto.Size(next) > maxBudgetBytes:
+		return refuse(ErrInvalid, "budgets of %d bytes, at most %d are kept: select groups by patterns or labels",
+			proto.Size(next), maxBudgetBytes)
+	}
+	seen := map[string]bool{}
+	for _, b := range next.Budgets {
+		if b.GetName() == "" || seen[b.Name] {
+			return refuse(ErrInvalid, "budget %s: each budget needs a name of its own", quote(b.GetName()))
+		}
+		seen[b.Name] = true
+		if err := validateBudget(b); err != nil {
+			return err
+		}
+	}
+	return m.changeAccess(actor, func(a *catalogv1.Access) { a.Budgets = next.Budgets })
+}
+
+// validateBudget checks a budget at headquarters. Other groups store budgets unchecked, since their older members
+// do, and all members must decide alike.
+func validateBudget(b *catalogv1.Budget) *Refusal {
+	where := "budget " + quote(b.Name)
+	if err := validateText(b.Name, b.Timezone); err != nil {
+		return err
+	}
+	if err := validatePatterns(where, b.Groups); err != nil {
+		return err
+	}
+	if len(b.Link) > maxPeriods || len(b.Children) > maxPeriods {
+		return refuse(ErrInvalid, "%s: a schedule has more than %d periods", where, maxPeriods)
+	}
+	for _, p := range slices.Concat(b.Link, b.Children) {
+		if p.GetDays() == 0 || p.Days >= 1<<7 || p.From >= minutesOfDay || p.To > minutesOfDay {
+			return refuse(ErrInvalid, "%s: a period has no days, or times that are not in a day", where)
+		}
+	}
+	return validateLabels(b.MatchLabels)
+}
+
+// setRateOverride replaces the budget of this group's link for some time. nil ends the override.
+func (m *Machine) setRateOverride(o *catalogv1.RateOverride) *Refusal {
+	switch {
+	case m.level < LifecycleLevel:
+		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
+	case m.founded:
+		return refuse(ErrFounded, "headquarters has no link to a parent")
+	case o == nil && m.rateOverride == nil:
+		return refuse(ErrUnchanged, "the budget is not overridden")
+	case o == nil:
+		m.rateOverride = nil
+		return nil
+	}
+	if err := validateRateOverride(o); err != nil {
+		return err
+	}
+	switch until, now := o.Until.AsTime(), m.time(); {
+	case !until.After(now):
+		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", stamp(until), stamp(now))
+	case until.Sub(now) > MaxRateOverride+time.Minute: // the caller's clock may be a little ahead
+		return refuse(ErrInvalid, "an override until %s: at most %d days are allowed; for longer, change the budget "+
+			"at headquarters", stamp(until), MaxRateOverride/(24*time.Hour))
+	}
+	m.rateOverride = proto.CloneOf(o)
+	return nil
+}
+
+// validateRateOverride checks an override, which may be nil.
+func validateRateOverride(o *catalogv1.RateOverride) *Refusal {
+	if o != nil && o.Until == nil {
+		return refuse(ErrInvalid, "an override needs an end: say for how long it applies")
+	}
+	if err := validateTime("override", o.GetUntil()); err != nil {
+		return err
+	}
+	return validateText(o.GetBy(), o.GetReason())
+}
+
+// Budgets returns the budgets of all links, in the order in which they are tried.
+func (s *Snapshot) Budgets() []*catalogv1.Budget { return s.access.GetBudgets() }
+
+// RateOverride returns the override of this group's budget, even if it has ended; nil if there is none.
+func (s *Snapshot) RateOverride() *catalogv1.RateOverride { return s.rateOverride }
