@@ -22,6 +22,11 @@ var Access string
 //go:embed policy.schema.json
 var Policy string
 
+// Budget is the schema of one budget, of which a file may hold several.
+//
+//go:embed budget.schema.json
+var Budget string
+
 //go:embed release.schema.json
 var release string
 

@@ -165,12 +165,18 @@ func (w *Wave) selection(o object) {
 		}
 	}
 	if byLabel {
-		if so, isObject := selector.object("matchLabels"); isObject {
-			if m, found := so.need("matchLabels", "write labels such as {tier: province}"); found {
-				w.MatchLabels = m.labels()
-			}
+		w.MatchLabels = selector.selector()
+	}
+}
+
+// selector returns the labels by which v selects groups.
+func (v value) selector() map[string]string {
+	if o, isObject := v.object("matchLabels"); isObject {
+		if m, found := o.need("matchLabels", "write labels such as {tier: province}"); found {
+			return m.labels()
 		}
 	}
+	return nil
 }
 
 // isPattern reports whether s is a pattern and not a path.

@@ -102,6 +102,10 @@ func long(schema string) []string {
 		head := "apiVersion: fanout/v1\nkind: Release\nmetadata: {name: p}\nspec: {version: v1, refs: ["
 		return []string{head + many(1025, "a%d") + "]}\n", head + "a], notes: " + strings.Repeat("a", 8193) + "}\n"}
 	}
+	if schema == schemas.Budget {
+		return []string{"apiVersion: fanout/v1\nkind: Budget\nmetadata: {name: p}\nspec: {groups: [hq], link: [" +
+			many(65, "{rate: 1%dMbps}") + "]}\n"}
+	}
 	if schema == schemas.Policy {
 		return []string{"apiVersion: fanout/v1\nkind: Policy\nmetadata: {name: p}\nspec: {delivery: staged, repositories: [" + many(1025, "a%d") + "]}\n"}
 	}

@@ -145,6 +145,12 @@ func (v value) head(kind string) (name string, spec value, ok bool) {
 		case got == "Release" && kind != got:
 			k.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
 			return "", value{}, false
+		case got == "Budget" && kind != got:
+			k.fail("is Budget, but this command expects another kind; use it with fanoutctl budget apply -f")
+			return "", value{}, false
+		case (got == "Plan" || got == "Policy") && kind == "Budget":
+			k.fail("is %s, but this command expects budgets; write kind: Budget", got)
+			return "", value{}, false
 		case (got == "Plan" || got == "Policy") && kind == "Release":
 			k.fail("is %s, but this command expects a release; write kind: Release", got)
 			return "", value{}, false

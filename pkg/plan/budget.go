@@ -1,0 +1,214 @@
+package plan
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// maxBudgets and maxPeriods bound a file of budgets, and each schedule.
+	maxBudgets = 1024
+	maxPeriods = 64
+
+	minutesOfDay  = 24 * 60
+	minutesOfWeek = 7 * minutesOfDay
+	allDays       = 1<<7 - 1
+)
+
+// Rates reads a rate in bits per second. It returns a negative one for no limit.
+type Rates func(text string) (int64, error)
+
+// budgetReader reads the documents of a file of budgets.
+type budgetReader struct {
+	zones    Zones
+	rates    Rates
+	warnings []Warning
+}
+
+// ParseBudgets reads a file with one budget per document. Their order matters. Errors have the same form as those of
+// Parse.
+func ParseBudgets(name string, data []byte, zones Zones, rates Rates) ([]*catalogv1.Budget, []Warning, error) {
+	src := &source{name: name}
+	docs := src.documents(data)
+	switch {
+	case len(src.problems) > 0:
+	case len(docs) == 0:
+		src.fail(0, "", "is empty; write a budget. To remove one, run: fanoutctl budget delete NAME")
+	case len(docs) > maxBudgets:
+		src.fail(docs[maxBudgets].line, "", "has %d budgets; at most %d are allowed", len(docs), maxBudgets)
+		docs = nil
+	}
+	r := budgetReader{zones: zones, rates: rates}
+	var budgets []*catalogv1.Budget
+	names := map[string]int{}
+	for _, doc := range docs {
+		b := r.budget(doc)
+		if first, twice := names[b.Name]; twice && b.Name != "" {
+			src.fail(doc.line, "metadata.name", "%s is also the name of the budget in line %d; give each budget its "+
+				"own name", quote(b.Name), first)
+		}
+		names[b.Name] = doc.line
+		budgets = append(budgets, b)
+	}
+	if err := src.err(); err != nil {
+		return nil, nil, err
+	}
+	return budgets, r.warnings, nil
+}
+
+func (r *budgetReader) budget(doc value) *catalogv1.Budget {
+	name, spec, ok := doc.head("Budget")
+	b := &catalogv1.Budget{Name: name}
+	if !ok {
+		return b
+	}
+	o, ok := spec.object("groups", "selector", "timezone", "link", "children", "urgentExceeds")
+	if !ok {
+		return b
+	}
+	has := func(key string) bool { _, found := o.get(key); return found }
+	if !has("groups") && !has("selector") {
+		o.fail("has neither groups nor selector; write one of them, such as groups: ['hq/*']")
+	}
+	if !has("link") && !has("children") {
+		o.fail("has neither link nor children; write a schedule, such as link: [{rate: 2Mbps}]")
+	}
+	b.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/hunan/*']", false)
+	if v, found := o.get("selector"); found {
+		b.MatchLabels = v.selector()
+	}
+	if v, found := o.get("urgentExceeds"); found {
+		b.UrgentExceeds = v.boolean()
+	}
+	b.Link, b.Children = r.schedule(o, "link", b), r.schedule(o, "children", b)
+	if v, found := o.get("timezone"); found {
+		b.Timezone = v.timezone(r.zones)
+	} else if slices.ContainsFunc(slices.Concat(b.Link, b.Children), func(p *catalogv1.RatePeriod) bool {
+		return p.Days != allDays || p.To-p.From != minutesOfDay
+	}) {
+		r.warn(spec, b, "has no timezone, so its days and times are in UTC; write one such as timezone: Asia/Shanghai")
+	}
+	return b
+}
+
+func (r *budgetReader) warn(v value, b *catalogv1.Budget, text string) {
+	r.warnings = append(r.warnings, Warning{File: v.src.name, Line: v.line, Key: v.key,
+		Text: "budget " + b.Name + ": " + text})
+}
+
+// schedule reads the periods below a key. It warns of those that never apply, and of a schedule that passes nothing.
+func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (periods []*catalogv1.RatePeriod) {
+	v, found := o.get(key)
+	if !found {
+		return nil
+	}
+	items, _ := v.list(maxPeriods, `write periods such as - {days: Mon-Fri, from: "08:00", to: "19:00", rate: 2Mbps}`)
+	var week [minutesOfWeek]bool
+	stopped := 0
+	for _, item := range items {
+		p := r.period(item)
+		periods = append(periods, p)
+		added := cover(&week, p)
+		if added == 0 {
+			r.warn(item, b, "this period has no effect, because earlier ones cover all of its time; write it first")
+		}
+		if p.Rate == 0 {
+			stopped += added
+		}
+	}
+	if stopped == minutesOfWeek {
+		r.warn(v, b, "the rate is 0 all week, which stops content; for no limit, write unlimited")
+	}
+	return periods
+}
+
+// cover marks the minutes of a period in a week, and returns how many of them were not marked before.
+func cover(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int) {
+	to := p.To
+	if to <= p.From {
+		to += minutesOfDay
+	}
+	for day := range uint32(7) {
+		for m := p.From; m < to && p.Days>>day&1 == 1; m++ {
+			if at := (day*minutesOfDay + m) % minutesOfWeek; !week[at] {
+				week[at] = true
+				added++
+			}
+		}
+	}
+	return added
+}
+
+func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
+	p := &catalogv1.RatePeriod{Days: allDays, To: minutesOfDay}
+	o, ok := v.object("days", "from", "to", "rate")
+	if !ok {
+		return p
+	}
+	if d, found := o.get("days"); found {
+		p.Days = d.weekdays()
+	}
+	from, begins := o.get("from")
+	to, ends := o.get("to")
+	if begins && ends {
+		p.From, p.To = from.minute(minutesOfDay-1), to.minute(minutesOfDay)
+	} else if begins || ends {
+		v.fail("has only one of from and to; write both, or neither for the whole day")
+	}
+	const fix = "write one such as 2Mbps, 0 to stop content, or unlimited"
+	if rate, found := o.need("rate", fix); found {
+		var err error
+		if rate.node.Kind != yaml.ScalarNode || isNull(rate.node) {
+			rate.fail("%s is not a rate; %s", rate.shown(), fix)
+		} else if p.Rate, err = r.rates(rate.node.Value); err != nil {
+			rate.fail("%v", err)
+		}
+	}
+	return p
+}
+
+// weekdays reads a day, a range of days, or a list of them. Bit 0 of the result is Sunday.
+func (v value) weekdays() (bits uint32) {
+	const fix = "write a day, a range or a list, such as Sat, Mon-Fri or [Mon, Wed-Fri]"
+	items := []value{v}
+	if v.node.Kind == yaml.SequenceNode {
+		items, _ = v.list(7, fix)
+	}
+	day := func(name string) int { return slices.Index(cronFields[4].names, strings.ToLower(name)) }
+	for _, item := range items {
+		first, last, ranged := strings.Cut(item.node.Value, "-")
+		if !ranged {
+			last = first
+		}
+		from, to := day(first), day(last)
+		if from < 0 || to < 0 {
+			item.fail("%s is not a day of the week; %s", item.shown(), fix)
+			continue
+		}
+		for i := range (to-from+7)%7 + 1 {
+			bits |= 1 << ((from + i) % 7)
+		}
+	}
+	return bits
+}
+
+var timeOfDay = regexp.MustCompile(`^(\d\d?):([0-5]\d)$`)
+
+// minute reads a time of day as its minute, which is at most last.
+func (v value) minute(last int) uint32 {
+	if m := timeOfDay.FindStringSubmatch(v.node.Value); m != nil {
+		hour, _ := strconv.Atoi(m[1])
+		minute, _ := strconv.Atoi(m[2])
+		if minute += 60 * hour; minute <= last {
+			return uint32(minute)
+		}
+	}
+	v.fail(`%s is not a time of day; write one from "00:00" to "%d:%02d"`, v.shown(), last/60, last%60)
+	return 0
+}
