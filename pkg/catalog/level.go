@@ -25,7 +25,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 4: rollouts store in typed fields what only the text of their steps said before: see migrate.go. An
 //     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
 //   - 5: records have a lifecycle: see lifecycle.go. The reason for too many failed groups has other words.
-//     Links have budgets, and deadlines wait for them: see budget.go.
+//     Links have budgets, and deadlines wait for them: see budget.go. Records can be urgent: see urgent.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 5

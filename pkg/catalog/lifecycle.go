@@ -64,7 +64,7 @@ func validateLifecycle(where string, l *catalogv1.Lifecycle) *Refusal {
 			return refuse(ErrInvalid, "%s: purged digest %s", where, quote(d))
 		}
 	}
-	for _, t := range []*timestamppb.Timestamp{l.GetOrderedAt(), l.GetExpiredAt(), l.GetPinnedUntil()} {
+	for _, t := range []*timestamppb.Timestamp{l.GetOrderedAt(), l.GetExpiredAt(), l.GetPinnedUntil(), l.GetUrgentUntil()} {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}

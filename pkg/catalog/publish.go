@@ -97,6 +97,10 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	} else {
 		err = e.push(held, p)
 	}
+	unchanged := err != nil && err.Kind == ErrUnchanged
+	if p.Urgent && (err == nil || unchanged) && e.raise(e.record(ref)) {
+		err = nil
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +109,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		listIndexes(rec, held, p)
 		e.endPurges(held, p)
 	}
-	if same := held != nil && shownDigest(held, p.Group) == p.Target.Digest; !same || len(resolved) == 0 {
+	if same := held != nil && shownDigest(held, p.Group) == p.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
 		rec.Origin, rec.Traceparent = p.Origin, p.Traceparent
 	}
 	if err := tooManyReferrers(ref, rec); err != nil {

@@ -76,6 +76,7 @@ func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal 
 		return err
 	}
 	r.Release = proto.CloneOf(s.Rollout.Release)
+	r.Urgent = s.Rollout.Urgent && e.m.level >= LifecycleLevel
 	for _, it := range s.Rollout.Unchanged {
 		r.Unchanged = append(r.Unchanged, proto.CloneOf(it))
 	}

@@ -115,6 +115,7 @@ func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 		e.text(x.GetDigest())
 		e.list(x.GetChildren())
 	}
+	e.time(l.GetUrgentUntil())
 	return e.Bytes()
 }
 

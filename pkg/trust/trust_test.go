@@ -107,7 +107,7 @@ func TestSign_AllFields(t *testing.T) {
 		"lifecycle": true, "people": true} // headquarters sends no people
 	rec, at := record(), timestamppb.New(now)
 	rec.Lifecycle = &catalogv1.Lifecycle{OrderedAt: at, ExpiredAt: at, Purged: []string{"sha256:0"}, PinnedUntil: at,
-		Indexes: []*catalogv1.Index{{Digest: "0", Children: []string{"1"}}}}
+		Indexes: []*catalogv1.Index{{Digest: "0", Children: []string{"1"}}}, UrgentUntil: at}
 	rec = signed(rec)
 	verify := func() error { return d.VerifyRecord(rec, "hq/gd/sz", now) }
 	each(t, rec, unsigned, verify)

@@ -1,0 +1,55 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// urgentTime is how long a record stays urgent. A site that returns later gets it as backlog.
+const urgentTime = 72 * time.Hour
+
+// Urgent reports whether the content of a record goes before all other content at a time.
+func Urgent(rec *catalogv1.Record, now time.Time) bool {
+	until := rec.GetLifecycle().GetUrgentUntil()
+	return until != nil && now.Before(until.AsTime())
+}
+
+func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
+	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
+	rec.Lifecycle.UrgentUntil = until
+}
+
+// raise makes a record urgent, and reports whether it has changed. A repeated call changes nothing within an hour.
+func (e *edit) raise(rec *catalogv1.Record) bool {
+	if e.m.level < LifecycleLevel || Urgent(rec, e.m.clock.Add(urgentTime-time.Hour)) {
+		return false
+	}
+	setUrgent(rec, timestamppb.New(e.m.clock.Add(urgentTime)))
+	return true
+}
+
+// raiseForRollout makes a record urgent whenever an urgent rollout changes it: at the start, at each wave, and in a
+// rollback.
+func (e *edit) raiseForRollout(rec *catalogv1.Record) {
+	id, byRollout := strings.CutPrefix(e.by, "rollout/")
+	if r := e.readRollout(id); byRollout && r.GetUrgent() && !r.Settled {
+		if it := itemOf(r, RefOf(rec)); it != nil && !e.m.covered(it) {
+			e.raise(rec)
+		}
+	}
+}
+
+// endUrgency is for a record that gets a layer. Another image does not inherit the priority.
+func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
+	has := func(t Target) bool { return sameTarget(t.Descriptor, target) }
+	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), has) {
+		setUrgent(rec, nil)
+	}
+}
