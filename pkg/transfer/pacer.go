@@ -21,6 +21,11 @@ const (
 	// longTrip is the round trip from which a link is long, and longRequest the least size of a request there.
 	longTrip    = 100 * time.Millisecond
 	longRequest = 64 << 10
+	// TCP speeds up only while it has more to send than it may. So while the rate of a long link is above startRate and
+	// still grows by startGain, the horizon is longer by startQueue.
+	startRate  = 128 << 10
+	startGain  = 1.5
+	startQueue = 3 * time.Second
 	// growth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
 	// let a burst pass at full speed, so one answer proves little.
 	growth = 3
@@ -42,21 +47,24 @@ const (
 // fill, does not look like a slow link. From time to time one block is requested alone to measure it. A busy
 // registry takes another time for each request, so a source also says how long it has waited for its registry.
 type pacer struct {
-	window  int64
-	trip    time.Duration     // from a request to its first answer
-	lookup  time.Duration     // the recent mean of the times that sources have waited for their registries
-	probed  time.Time         // when the last probe began
-	probing bool              // a probe waits for its answer
-	used    time.Time         // when a request last ended or brought bytes
-	arrived int64             // all bytes so far
-	rate    int64             // bytes per second, when the link was last full
-	open    [urgent + 1]int64 // the bytes that requests still expect, by priority
+	window   int64
+	trip     time.Duration     // from a request to its first answer
+	lookup   time.Duration     // the recent mean of the times that sources have waited for their registries
+	probed   time.Time         // when the last probe began
+	probing  bool              // a probe waits for its answer
+	used     time.Time         // when a request last ended or brought bytes
+	arrived  int64             // all bytes so far
+	best     float64           // follows the highest rate, about one horizon late
+	measured time.Time         // when best last did
+	rate     int64             // bytes per second, when the link was last full
+	open     [urgent + 1]int64 // the bytes that requests still expect, by priority
 }
 
 // lease is the part of the window that one request has.
 type lease struct {
 	priority transferv1.Priority
 	size     int64 // bytes that it may request
+	got      int64
 	open     int64 // bytes that count against the window; 0 after its end
 	began    time.Time
 	before   int64 // pacer.arrived when it began
@@ -81,7 +89,7 @@ func (p *pacer) setWindow(n int64) {
 // busy while the next request travels. It is a power of two, so all sites cut a blob at the same offsets.
 func (p *pacer) requestSize() int64 {
 	if p.openFrom(0) == 0 && time.Since(p.used) > forgetAfter {
-		p.trip, p.lookup, p.probed, p.used = 0, 0, time.Time{}, time.Now()
+		p.trip, p.lookup, p.best, p.probed, p.used = 0, 0, 0, time.Time{}, time.Now()
 		p.setWindow(0)
 	}
 	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
@@ -124,33 +132,47 @@ func (p *pacer) lookedUp(took time.Duration) {
 	p.lookup += (min(max(took, 0), longestTrip) - p.lookup) / 4
 }
 
-// got records a message of n bytes.
-func (p *pacer) got(l *lease, n int64) {
-	p.arrived, p.used = p.arrived+n, time.Now()
-	if trip := time.Since(l.began); !l.answered && (l.probe || trip < p.trip) {
+// answered measures the round trip by the first answer to a request, which its source has delayed for some time.
+func (p *pacer) answered(l *lease, delay time.Duration) {
+	if trip := max(time.Since(l.began)-delay, 0); !l.answered && (l.probe || trip < p.trip) {
 		p.trip = min(trip, longestTrip)
 	}
 	l.answered = true
-	if n < l.open {
-		l.open -= n
-		p.open[l.priority] -= n
-	} else if l.open > 0 {
+}
+
+// got records a message of n bytes.
+func (p *pacer) got(l *lease, n int64) {
+	p.arrived, p.used = p.arrived+n, time.Now()
+	p.answered(l, 0)
+	if l.got += n; l.got >= l.size {
 		p.measure(l)
 		p.release(l)
+	} else if l.open > 0 {
+		l.open -= n
+		p.open[l.priority] -= n
 	}
 }
 
 // measure adapts the window to what the link has carried during a request. One that ends within the horizon
-// never narrows it, since there may have been nothing more to request.
+// never narrows it, since there may have been nothing more to request. Neither does one whose lease has ended before.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
 	rate := float64(p.arrived-l.before) / took.Seconds()
-	horizon := p.horizon(rate)
+	horizon, widest := p.horizon(rate), p.window+growth*l.size
+	if p.isLong() && rate > startRate && rate > startGain*p.best {
+		horizon, widest = horizon+startQueue, MaxBlob
+	}
+	p.best += (max(rate, p.best) - p.best) * min(time.Since(p.measured).Seconds()/p.horizon(leastRate).Seconds(), 1)
+	p.measured = time.Now()
 	fits := int64(min(rate*horizon.Seconds(), MaxBlob))
-	if took > horizon {
+	switch {
+	case took <= horizon:
+		p.setWindow(max(p.window, min(fits, widest)))
+	case l.open > 0:
 		p.setWindow(min(p.window, fits))
-	} else {
-		p.setWindow(max(p.window, min(fits, p.window+growth*l.size)))
+	}
+	if l.open == 0 {
+		return
 	}
 	if took > horizon/2 && rate > 0 {
 		p.rate = int64(rate)
@@ -160,7 +182,7 @@ func (p *pacer) measure(l *lease) {
 }
 
 // expire ends a lease that takes too long, and reports whether it was still open. If nothing has arrived at all, the
-// round trip may have become longer. So the first answer still measures it.
+// round trip may have become longer.
 func (p *pacer) expire(l *lease) bool {
 	if l.open == 0 {
 		return false
@@ -168,16 +190,14 @@ func (p *pacer) expire(l *lease) bool {
 	if p.arrived == l.before {
 		p.probed = time.Time{}
 	}
-	answered := l.answered
 	p.measure(l)
 	p.release(l)
-	l.answered = answered
 	return true
 }
 
 // release ends a lease without a measurement.
 func (p *pacer) release(l *lease) {
-	if l.answered = true; l.open > 0 {
+	if l.open > 0 {
 		p.open[l.priority] -= l.open
 		l.open, p.used, p.probing = 0, time.Now(), p.probing && !l.probe
 	}

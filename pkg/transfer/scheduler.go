@@ -272,6 +272,9 @@ func (t *turn) expire() {
 // pause notes that the source waits for the content itself. The request goes on, and is charged when its bytes come.
 func (t *turn) pause() {
 	t.s.change(func() {
+		if t.paced {
+			t.s.pacer.answered(&t.lease, firstWaiting)
+		}
 		t.giveBack()
 		t.loosen()
 	})

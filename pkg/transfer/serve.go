@@ -76,7 +76,7 @@ func lookupOf(stream grpc.ClientStream) (took time.Duration) {
 
 // A receiver learns soon that its request does not use the link, and then often enough to keep waiting.
 const (
-	firstWaiting = 500 * time.Millisecond
+	firstWaiting = 100 * time.Millisecond
 	nextWaiting  = DefaultStall / 3
 )
 
