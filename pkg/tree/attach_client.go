@@ -13,9 +13,12 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/tree/internal/deflate"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -187,18 +190,14 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if err != nil {
 		return false, "", why(err)
 	}
-	stream, err := treev1.NewTreeServiceClient(conn).Attach(h.ctx)
-	if err != nil {
-		return false, "", why(err)
-	}
 	hello := a.hello()
 	hello.Relay = relay
-	// If the stream has already ended, Recv returns the reason or the redirect.
-	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
-		!errors.Is(err, io.EOF) {
-		return false, "", why(err)
+	plain, conn := conn, deflate.Conn(conn)
+	stream, resp, err := greet(h.ctx, conn, hello)
+	if status.Code(err) == codes.Unimplemented { // an older agent lacks the compressor
+		conn = plain
+		stream, resp, err = greet(h.ctx, conn, hello)
 	}
-	resp, err := stream.Recv()
 	if err != nil {
 		return false, "", why(err)
 	}
@@ -241,6 +240,23 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	return true, "", why(a.receive(h, stream, welcome, routes, hello.GetDemand()))
 }
 
+// greet opens a stream, and returns it with the answer to a hello.
+func greet(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hello) (
+	attachClientStream, *treev1.AttachResponse, error,
+) {
+	stream, err := treev1.NewTreeServiceClient(conn).Attach(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	// If the stream has already ended, Recv returns the reason or the redirect.
+	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
+		!errors.Is(err, io.EOF) {
+		return nil, nil, err
+	}
+	resp, err := stream.Recv()
+	return stream, resp, err
+}
+
 func (a *attachClient) hello() *treev1.Hello {
 	n := a.l.n
 	snap := n.Catalog()
@@ -248,7 +264,7 @@ func (a *attachClient) hello() *treev1.Hello {
 		Group: n.cfg.Group, Site: n.cfg.Site, Version: n.cfg.Version, Labels: snap.Settings().GetLabels(),
 		Position: snap.Reached(), Demand: n.demand(),
 		Accepted: snap.Accepted(), Progress: snap.Progress(),
-		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(),
+		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(), Rests: true,
 	}
 }
 
@@ -287,6 +303,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.l.n.log.Info("attached to a parent", "parent", w.GetGroup(), "peer", w.GetSite(), "address", addr,
 		"fallback", fallback)
 	a.heartbeat.Store(0)
+	a.pause.Store(0)
 	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
 		a.group, a.state, a.reason, a.foreignEpoch = w.GetGroup(), "", "", ""
@@ -303,7 +320,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.notifyParent(w.GetGroup(), w.GetSite(), fallback, "")
 }
 
-// sendUpdates sends acknowledgements and health to the parent: after changes, and at least at each tick.
+// sendUpdates sends acknowledgements and health to the parent: after changes, and to show that it is alive.
 func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStream) error {
 	t := a.l.n.cfg.Timeouts
 	acked, stopAcked := a.acked.Watch()
@@ -313,13 +330,12 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	tick := time.NewTicker(t.Stream)
 	defer tick.Stop()
 	var c health.Cursor
+	acks := acknowledger{a: a}
 	for {
-		a.l.mu.Lock()
-		children := uint32(len(a.l.children))
-		a.l.mu.Unlock()
-		ack := &treev1.Ack{Position: a.l.n.Catalog().Position(), Heartbeat: a.heartbeat.Load(), Children: children}
-		if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}); err != nil {
-			return err
+		if ack := acks.next(); ack != nil {
+			if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}); err != nil {
+				return err
+			}
 		}
 		for more := true; more; {
 			var u *treev1.HealthUpdate
@@ -402,9 +418,9 @@ func (a *attachClient) watchForParent(h *liveStream) {
 // link, so it ends a stream much later.
 func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
 	cfg := &a.l.n.cfg
-	for pause(h.ctx, max(cfg.Timeouts.Stream, cfg.Timeouts.silence()-h.quiet())) {
+	for pause(h.ctx, cfg.Timeouts.Stream) {
 		for _, other := range cfg.Parents {
-			if other == routes.gate.Addr || h.quiet() < cfg.Timeouts.silence() {
+			if other == routes.gate.Addr || h.quiet() < max(cfg.Timeouts.silence(), a.overdue()) {
 				continue
 			}
 			if next := a.rootAt(h.ctx, other); next != "" && next != routes.advertised(root) {

@@ -24,6 +24,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 	demand *catalogv1.Scope) error {
 	ancestors := w.GetAncestors()
 	var access *catalogv1.Access // as the parent reported it last
+	var rest restingReceiver
 	for {
 		resp, err := stream.Recv()
 		if err != nil {
@@ -51,9 +52,8 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			h.touch()
 			a.acked.Notify()
 		case *treev1.AttachResponse_Heartbeat:
-			if a.heartbeat.Swap(k.Heartbeat.GetNumber()) == 0 && k.Heartbeat.GetNumber() > 0 {
-				a.acked.Notify() // so that a clone is noticed before its reports count for long
-			}
+			rest.restore(k.Heartbeat)
+			a.noteHeartbeat(k.Heartbeat)
 			a.noteCloned(k.Heartbeat.GetCloned())
 			a.noteHead(k.Heartbeat.GetHead())
 			a.l.n.trust.note(k.Heartbeat.GetTrust())

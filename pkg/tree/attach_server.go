@@ -73,7 +73,7 @@ func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err e
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer func() { h.cancel(err) }() // with the cause, which the child receives and the log shows
-	s := newChildSender(l, stream, hello)
+	s := newChildSender(l, stream, hello, c.src)
 	wg.Go(func() { h.cancel(s.run(h.ctx)) })
 	for {
 		h.touch()

@@ -59,15 +59,20 @@ type childSender struct {
 	trust       *treev1.Trust     // as last sent
 	sent        map[string]bool
 	share       int // the next message may have 1/share of the most bytes
+	// rests: the child understands Heartbeat.next, so rest chooses its heartbeats.
+	rests bool
+	rest  restingSender
+	src   *health.Source // of the child's reports
 }
 
-func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello) *childSender {
+func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, src *health.Source) *childSender {
 	asked := catalog.Union(hello.GetDemand())
 	s := &childSender{
 		l: l, stream: stream, group: hello.GetGroup(), asked: asked,
 		demand:   catalog.Union(l.n.Catalog().Cut(hello.GetGroup(), asked)),
 		at:       hello.GetPosition(),
 		accepted: hello.GetAccepted(), progress: resyncOf(hello),
+		rests: hello.GetRests(), rest: restingSender{timeouts: &l.n.cfg.Timeouts}, src: src,
 	}
 	s.offer = offer{demand: s.demand, announced: s.asked}
 	if s.progress != nil {
@@ -119,6 +124,9 @@ func (s *childSender) run(ctx context.Context) error {
 		case <-tick.C:
 			if err := s.checkGrants(); err != nil {
 				return err
+			}
+			if s.rest.tick(); s.l.hasRivals(s.group) {
+				s.rest.wake() // heartbeats show whether they are clones
 			}
 			if err := s.heartbeat(); err != nil {
 				return err
@@ -201,6 +209,9 @@ func (s *childSender) send(r *treev1.Records) error {
 			return err
 		}
 	}
+	if len(r.Records) > 0 {
+		s.rest.wake() // more may follow, so the child should soon notice if this root hangs
+	}
 	s.l.n.metrics.sent.Add(float64(len(r.Records)))
 	began := time.Now()
 	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: r}})
@@ -271,16 +282,23 @@ func (s *childSender) sendParents() error {
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Parents{Parents: now}})
 }
 
+// heartbeat sends a heartbeat, unless the stream rests and there is no news.
 func (s *childSender) heartbeat() error {
 	snap := s.l.n.Catalog().Served()
 	s.freezes = snap.Freezes(time.Now())
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{
-		Heartbeat: &treev1.Heartbeat{
-			Position: snap.Position(), Time: timestamppb.Now(), Head: s.l.head(), Freezes: s.freezes,
-			CutOff: s.l.attach.currentCutOff(), Unpublished: s.changedUnpublished(),
-			Access: s.changedAccess(), Trust: s.changedTrust(),
-			Number: s.l.heartbeats.Add(1), Cloned: s.l.clonedReason(s.group),
-		}}})
+	h := &treev1.Heartbeat{
+		Position: snap.Position(), Time: timestamppb.Now(), Head: s.l.head(), Freezes: s.freezes,
+		CutOff: s.l.attach.currentCutOff(), Unpublished: s.changedUnpublished(),
+		Access: s.changedAccess(), Trust: s.changedTrust(), Cloned: s.l.clonedReason(s.group),
+	}
+	if s.rests {
+		if h = s.rest.shorten(h); h == nil {
+			return nil
+		}
+		s.l.table.NoteRest(s.src, s.rest.pause)
+	}
+	h.Number = s.l.heartbeats.Add(1)
+	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{Heartbeat: h}})
 }
 
 // changedTrust returns the keys of headquarters for a heartbeat; nil if they are as last sent.

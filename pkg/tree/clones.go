@@ -172,6 +172,14 @@ func (l *leadership) hasProvedRival(group string) bool {
 	return c != nil && slices.ContainsFunc(c.rivals, func(r *rival) bool { return r.isProved(c) })
 }
 
+// hasRivals reports whether a child group has more than one stream.
+func (l *leadership) hasRivals(group string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c := l.children[group]
+	return c != nil && len(c.rivals) > 0
+}
+
 // replaceChild makes the earlier streams of a group the rivals of a new one, or ends them. l.mu is held.
 func (l *leadership) replaceChild(old, c *child) {
 	earlier := []*child{old}

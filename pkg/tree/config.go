@@ -122,7 +122,8 @@ type Timeouts struct {
 	// away.
 	Heartbeat, Election, Lease time.Duration
 	// Stream is the interval of heartbeats on an idle stream: 1s. A member closes the stream to its root
-	// after five intervals without a message.
+	// after five intervals without a message. Between groups, heartbeats slow down to one in 15 intervals
+	// while nothing happens, but to no fewer than three in Silence.
 	Stream time.Duration
 	// Silence is how long a stream to the parent or a child may be silent: 45s. It is long because a slow
 	// link may queue ten seconds of data, and lose some. A child leaves a silent root earlier if the parent
@@ -147,7 +148,7 @@ type Timeouts struct {
 	// a resync: 1s.
 	Demand time.Duration
 	// Grace is how long a new root waits before it reports those as unreachable that have not reported: 20s.
-	// It is longer than a child needs to notice that the former root hangs (15s) and to attach again.
+	// It is longer than a child needs to notice that the former root hangs (17s) and to attach again.
 	Grace time.Duration
 	// Gone is how long a group below must be away before its demand may be dropped in favour of one that
 	// would not fit otherwise: 24h.

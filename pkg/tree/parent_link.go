@@ -29,6 +29,8 @@ type attachClient struct {
 	head     atomic.Uint64
 	// heartbeat is the number of the last one on the current stream.
 	heartbeat atomic.Uint64
+	// pause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
+	pause atomic.Int64
 	// acked triggers an acknowledgement to the parent.
 	acked notify.Notifier
 

@@ -52,6 +52,7 @@ type Source struct {
 	// The rest is guarded by the table's lock.
 	live    bool
 	contact time.Time
+	rest    time.Duration // for how long after a contact no message is expected
 	*usage
 	told    map[string]bool   // the kinds of problems that have been noted
 	notes   []string          // problems that have not been read yet
@@ -373,6 +374,13 @@ func (t *Table) appendTo(u *treev1.HealthUpdate, e *entry) {
 func (t *Table) NoteContact(s *Source) {
 	t.mu.Lock()
 	s.contact = time.Now()
+	t.mu.Unlock()
+}
+
+// NoteRest records for how long a source may be silent because nothing happens.
+func (t *Table) NoteRest(s *Source, rest time.Duration) {
+	t.mu.Lock()
+	s.rest = rest
 	t.mu.Unlock()
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -129,10 +130,10 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 }
 
 // contact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
-// has the time.
+// has the time. A source at rest counts as in contact until its next message is due.
 func (e *entry) contact(lost bool) *timestamppb.Timestamp {
 	if e.via == nil || !e.via.live || lost {
 		return nil
 	}
-	return timestamppb.New(e.via.contact)
+	return timestamppb.New(e.via.contact.Add(min(time.Since(e.via.contact), e.via.rest)))
 }

@@ -150,7 +150,7 @@ func (x *GetRecordsResponse) GetAnswered() uint32 {
 // Trust proves which records are those of headquarters. Both parts are DSSE envelopes in JSON; see pkg/trust.
 type Trust struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// document is signed by the root key. It names the signing keys.
+	// document is signed by the root key. It names the signing keys. Absent with Heartbeat.next: unchanged.
 	Document []byte `protobuf:"bytes,1,opt,name=document,proto3" json:"document,omitempty"`
 	// newest is signed by a signing key. It has the newest revision of headquarters, and ends soon.
 	Newest        []byte `protobuf:"bytes,2,opt,name=newest,proto3" json:"newest,omitempty"`
@@ -756,7 +756,7 @@ func (x *Hello) GetRests() bool {
 // Ack reports what the child group has committed to its raft log.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// position is stored durably by a majority of the child group.
+	// position is stored durably by a majority of the child group. Absent on a stream at rest: unchanged.
 	Position *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
 	// heartbeat is the number of the last heartbeat that arrived on this stream; 0: none, or an older agent.
 	Heartbeat uint64 `protobuf:"varint,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
@@ -1349,7 +1349,7 @@ type Heartbeat struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// position is the position of the parent group.
 	Position *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// time is the parent's current time.
+	// time is the parent's current time. Absent, if next is set: all is as in the last heartbeat.
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	// head is the newest revision of headquarters that the parent knows.
 	Head uint64 `protobuf:"varint,3,opt,name=head,proto3" json:"head,omitempty"`

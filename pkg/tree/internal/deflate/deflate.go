@@ -1,0 +1,105 @@
+// Package deflate compresses the messages between a group and its parent.
+//
+// gRPC compresses all messages of a stream or none, and its gzip adds 23 bytes to each heartbeat. Here a message that
+// does not shrink is sent as it is. A compressed one begins with a zero byte, which no protobuf message does.
+package deflate
+
+import (
+	"bufio"
+	"bytes"
+	"compress/flate"
+	"context"
+	"io"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+)
+
+// Name is the name of the compressor in gRPC. A server that lacks it refuses the call as unimplemented.
+const Name = "fanout-deflate"
+
+const (
+	// mark is the first byte of a compressed message.
+	mark = 0
+	// smallest is the size from which compression is tried.
+	smallest = 256
+	// maxWriters bounds the messages that are compressed at a time. A writer needs more than a megabyte, and a root
+	// sends to all its children at once.
+	maxWriters = 4
+)
+
+// writers has the writers that are not in use; nil for one that was not needed yet.
+var writers = make(chan *flate.Writer, maxWriters)
+
+func init() {
+	for range maxWriters {
+		writers <- nil
+	}
+	encoding.RegisterCompressor(compressor{})
+}
+
+// Conn returns a connection whose calls are compressed in both directions.
+func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface { return conn{c} }
+
+type conn struct{ plain grpc.ClientConnInterface }
+
+// Invoke implements grpc.ClientConnInterface.
+func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...grpc.CallOption) error {
+	return c.plain.Invoke(ctx, method, req, resp, append(opts, grpc.UseCompressor(Name))...)
+}
+
+// NewStream implements grpc.ClientConnInterface.
+func (c conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string,
+	opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return c.plain.NewStream(ctx, desc, method, append(opts, grpc.UseCompressor(Name))...)
+}
+
+type compressor struct{}
+
+// Name implements encoding.Compressor.
+func (compressor) Name() string { return Name }
+
+// Compress implements encoding.Compressor.
+func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &message{to: w}, nil }
+
+// Decompress implements encoding.Compressor. It needs a window of 32 KiB, and gRPC stops reading at the largest
+// size that it allows for a message.
+func (compressor) Decompress(r io.Reader) (io.Reader, error) {
+	in := bufio.NewReader(r)
+	if first, err := in.Peek(1); err != nil || first[0] != mark {
+		return in, nil //nolint:nilerr // the message is empty
+	}
+	_, err := in.Discard(1)
+	return flate.NewReader(in), err
+}
+
+// message collects one message, and writes it when it is closed.
+type message struct {
+	bytes.Buffer
+	to io.Writer
+}
+
+// Close implements io.Closer.
+func (m *message) Close() error {
+	data := m.Bytes()
+	if len(data) >= smallest {
+		if packed := pack(data); len(packed) < len(data) {
+			data = packed
+		}
+	}
+	_, err := m.to.Write(data)
+	return err
+}
+
+func pack(data []byte) []byte {
+	w := <-writers
+	if w == nil {
+		w, _ = flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
+	}
+	defer func() { writers <- w }()
+	out := bytes.NewBuffer([]byte{mark})
+	w.Reset(out)
+	_, _ = w.Write(data) // a buffer takes everything
+	_ = w.Close()
+	return out.Bytes()
+}
