@@ -52,7 +52,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Listener returns a listener of connections whose progress Moved reports.
+// Listener returns a listener of connections whose progress Moved reports. It turns their TCP keepalives off:
+// gRPC notices dead peers itself, and probes cost bytes on metered links.
 func Listener(l net.Listener) net.Listener { return listener{l} }
 
 type listener struct{ net.Listener }
@@ -62,6 +63,9 @@ func (l listener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
+	}
+	if tcp, ok := c.(*net.TCPConn); ok {
+		_ = tcp.SetKeepAlive(false)
 	}
 	return Conn(c), nil
 }

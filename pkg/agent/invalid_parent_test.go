@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -39,7 +40,7 @@ func (p *invalidParent) Attach(stream attachStream) error {
 // serve serves until the test ends.
 func (p *invalidParent) serve(t *testing.T, l net.Listener) {
 	if p.answer != nil {
-		server := grpc.NewServer()
+		server := grpc.NewServer(transfer.ServerOptions()...)
 		treev1.RegisterTreeServiceServer(server, p)
 		go func() { _ = server.Serve(l) }() // it ends with an error when it is stopped
 		t.Cleanup(server.Stop)

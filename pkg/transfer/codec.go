@@ -24,10 +24,18 @@ import (
 const (
 	StreamWindow  = 8 << 20
 	ConnWindow    = 16 << 20
-	MaxMessage    = 8 << 20 // the largest message holds a manifest of 4 MiB
-	MaxData       = 1 << 20 // bytes of data in one FetchResponse
-	KeepaliveTime = 10 * time.Second
+	MaxMessage    = 8 << 20          // the largest message holds a manifest of 4 MiB
+	MaxData       = 1 << 20          // bytes of data in one FetchResponse
+	KeepaliveTime = 10 * time.Second // after which earlier versions ping, so servers must allow it
 	socketBuffer  = 128 << 10
+)
+
+const (
+	// pingAfter is the silence after which a client pings. It is longer than the pause between the heartbeats
+	// of a link at rest, so their connection needs no pings.
+	pingAfter = 20 * time.Second
+	// closeAfter is how long a connection stays open without a call, since its pings cost bytes.
+	closeAfter = time.Minute
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -68,8 +76,9 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithWriteBufferSize(socketBuffer),
 		grpc.WithReadBufferSize(socketBuffer),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: KeepaliveTime, Timeout: liveness.Timeout - KeepaliveTime, PermitWithoutStream: true,
+			Time: pingAfter, Timeout: liveness.Timeout - pingAfter, PermitWithoutStream: true,
 		}),
+		grpc.WithIdleTimeout(closeAfter),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: 200 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2,
 				MaxDelay: 2 * time.Second},
