@@ -46,7 +46,8 @@ LONG_TESTS = TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
 	TestThreeTiersFromAnyHeadquartersRegistry TestRootOfHeadquartersKilledDuringCascade \
 	TestReleaseTrain TestPromote_RootKilledInEachPhase TestPromote_ClockOfARoot TestFullDisk TestFullRaftDisk \
 	TestCrash_EveryOperation TestFaults_EveryOperation \
-	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits TestYearOfRetention
+	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits TestYearOfRetention \
+	TestRetriesStayAtTheSite
 LONG_PACKAGES = ./integration ./pkg/web ./internal/browser ./pkg/store ./pkg/registry ./pkg/agent
 empty =
 .PHONY: test-long

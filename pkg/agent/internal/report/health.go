@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -40,6 +41,8 @@ import (
 const (
 	// reportEvery is the shortest time between two health reports.
 	reportEvery = 200 * time.Millisecond
+	// repeatAfter is the time after which a report is sent although it has not changed.
+	repeatAfter = 5 * time.Second
 	// diskInterval is the time between two measurements of the free space.
 	diskInterval = 10 * time.Second
 )
@@ -101,6 +104,15 @@ type Health struct {
 	// Only Run uses the rest.
 	measured               time.Time
 	dataDisk, registryDisk *treev1.Disk
+	last                   sentReport
+}
+
+// sentReport is a report, with the catalog and the time at which it was sent.
+type sentReport struct {
+	health  *treev1.SiteHealth
+	pending map[string]*treev1.PendingRef
+	catalog *catalog.Snapshot
+	at      time.Time
 }
 
 // Started reports whether this site has processed what it knew before it was started.
@@ -111,12 +123,19 @@ func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state, since := "", timestamppb.Now()
+	held := details{watched: r.inRollout}
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
 		starting, comparing, received := r.starting(), r.Comparing(), r.Refs.Covers()
 		pending, revision := r.Refs.Report()
+		r.addBlobs(pending)
+		rate := r.rate()
+		if !r.Config.Headquarters() { // its reports cross no link
+			rate = held.hold(pending, rate)
+		}
 		health := r.Describe(pending, revision, starting)
+		health.Rate = rate
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
@@ -129,8 +148,7 @@ func (r *Health) Run(ctx context.Context) {
 		}
 		health.StateSince = since
 		r.addResources(health)
-		r.addBlobs(pending)
-		r.Node.Report(health, pending)
+		r.send(health, pending)
 		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many refs take time
 		select {
 		case <-ctx.Done():
@@ -142,6 +160,31 @@ func (r *Health) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// send gives a report to the node, unless it has just got the same one: to compare many refs takes it some time.
+func (r *Health) send(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
+	snap := r.Node.Catalog()
+	if l := r.last; time.Since(l.at) < repeatAfter && snap == l.catalog && proto.Equal(h, l.health) &&
+		maps.Equal(pending, l.pending) { // refs are replaced, never modified
+		return
+	}
+	r.last = sentReport{h, pending, snap, time.Now()}
+	r.Node.Report(h, pending)
+}
+
+// inRollout reports whether a rollout may be waiting for a ref.
+func (r *Health) inRollout(p *treev1.PendingRef) bool {
+	rec, _ := r.Node.Catalog().Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+	return len(rec.GetReleases()) > 0
+}
+
+// rate returns the bytes a second at which this site receives content.
+func (r *Health) rate() int64 {
+	if len(r.Fetcher.Active()) == 0 {
+		return 0 // the fetcher's rate is a mean of the last seconds
+	}
+	return r.Fetcher.Rate()
 }
 
 // addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.
@@ -180,15 +223,12 @@ func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64
 	state := r.Checks.State()
 	h := &treev1.SiteHealth{
 		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
-		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.Fetcher.Rate(),
+		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.rate(),
 		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
 		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: words.Timestamp(r.OpenSince),
 		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: words.Timestamp(r.Existing.Since()),
 		Platforms: strings.Fields(r.Desired.Platforms.String()),
 		Compared:  words.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
-	}
-	if len(r.Fetcher.Active()) == 0 {
-		h.Rate = 0 // the rate is a mean of the last seconds
 	}
 	if state.Err != nil {
 		h.RegistryFailingSince = words.Timestamp(state.Since)
@@ -221,9 +261,9 @@ func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64
 // addResources adds the disks and the certificate to a report.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
-		r.measured, r.dataDisk = now, local.DiskOf(r.Env, r.Config.DataDir)
+		r.measured, r.dataDisk = now, steadyDisk(r.dataDisk, local.DiskOf(r.Env, r.Config.DataDir))
 		if r.Config.Registry.Type == "embedded" {
-			r.registryDisk = local.DiskOf(r.Env, r.Config.Registry.Data)
+			r.registryDisk = steadyDisk(r.registryDisk, local.DiskOf(r.Env, r.Config.Registry.Data))
 		}
 	}
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
@@ -231,6 +271,16 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
 		h.CertificateRenews = r.Config.TLS.Renew && r.RenewalProblem() == ""
 	}
+}
+
+// steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is a
+// hundredth of the disk. Otherwise a disk at the edge of a step would be reported again and again.
+func steadyDisk(told, now *treev1.Disk) *treev1.Disk {
+	if more := now.GetFree() - told.GetFree(); now.GetTotal() == told.GetTotal() && told.GetFree() > 0 &&
+		more > 0 && more < now.GetTotal()/100 {
+		return told
+	}
+	return now
 }
 
 // AddNames adds registry.names to a report.

@@ -1,0 +1,177 @@
+package agent_test
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/trust"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// atRest is what a link at rest may carry in a second, without the headers of TCP and IP. These need about 30 of
+// the 58 bytes a second that make 5 MB a day.
+const atRest = 25
+
+// secured gives sites certificates, and makes them require signed records.
+func secured(t *testing.T, specs ...spec) []spec {
+	dir := t.TempDir()
+	must(t, identity.InitCA(dir, "example.com"))
+	public, root, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	named, key, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	list := &trust.Document{Version: 1, Ends: time.Now().Add(time.Hour), Keys: []ed25519.PublicKey{named}}
+	signed, err := list.Sign(root)
+	must(t, err)
+	file, err := trust.EncodePrivate(key, signed)
+	must(t, errors.Join(err, os.WriteFile(dir+"/signing.key", file, 0o600)))
+	file, err = trust.EncodePublic(public)
+	must(t, errors.Join(err, os.WriteFile(dir+"/root.pub", file, 0o600)))
+	for i, s := range specs {
+		out, role := filepath.Join(dir, s.name), "records: signed"
+		must(t, identity.Issue(dir, identity.ID{Group: s.group, Site: s.name}, identity.IssueOptions{OutDir: out}))
+		if s.group == "hq" {
+			role = "key: " + dir + "/signing.key"
+		}
+		specs[i].extra += fmt.Sprintf("trust: {root: %s/root.pub, %s}\n", dir, role) + fmt.Sprintf(
+			"tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n", out)
+	}
+	return specs
+}
+
+// carries waits, and returns how many bytes a second a link has carried meanwhile in both directions.
+func carries(l *world.Link, d time.Duration) float64 {
+	before := l.Forward.Bytes() + l.Back.Bytes()
+	time.Sleep(d)
+	return float64(l.Forward.Bytes()+l.Back.Bytes()-before) / d.Seconds()
+}
+
+// groups returns the groups of the tree as a site knows them, by path.
+func (s *site) groups() map[string]*adminv1.TreeGroup {
+	s.t.Helper()
+	stream, err := s.admin.Tree(s.t.Context(), &adminv1.TreeRequest{})
+	must(s.t, err)
+	tree, err := stream.Recv()
+	must(s.t, err)
+	byPath := map[string]*adminv1.TreeGroup{}
+	for _, g := range tree.GetGroups() {
+		byPath[g.GetGroup()] = g
+	}
+	return byPath
+}
+
+// TestLinkAtRest: the link of a province with cities below it carries almost nothing, with TLS and signed records.
+// The tree still looks current, and the province leaves a root that hangs.
+func TestLinkAtRest(t *testing.T) { outside(t, testLinkAtRest) }
+
+func testLinkAtRest(t *testing.T) {
+	specs := []spec{
+		{name: "hq-a", group: "hq"}, {name: "hq-b", group: "hq"}, {name: "hq-c", group: "hq"},
+		{name: "gd-a", group: "hq/gd"}, {name: "sz-a", group: "hq/gd/sz"}, {name: "gz-a", group: "hq/gd/gz"},
+	}
+	sites := start(t, secured(t, specs...)...)
+	hq, link := sites["hq-a"], sites["hq-a"].world.Link("hq", "hq/gd")
+	sites["sz-a"].shows("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+	time.Sleep(130 * time.Second) // until unused connections are closed
+	rate := carries(link, 2*time.Minute)
+	if t.Logf("%.1f bytes a second", rate); rate > atRest {
+		t.Errorf("want at most %d", atRest)
+	}
+	for range 3 {
+		time.Sleep(5 * time.Second)
+		for path, g := range hq.groups() {
+			if age := time.Since(g.GetLastContact().AsTime()); g.GetState() != "synced" || age > 2*time.Second {
+				t.Errorf("%s is %s, and had contact %s ago: %s", path, g.GetState(), age, g.GetReason())
+			}
+		}
+	}
+
+	root := hq.groups()["hq"].GetRoot()
+	hq.world.Link(root, world.Anywhere).Silence()
+	hung := time.Now()
+	sites["gd-a"].log.reset()
+	eventually(t, "the province attaches to the next root", func() error {
+		return says(sites["gd-a"].log.String(), `"attached to a parent"`)
+	})
+	if took := time.Since(hung); took > 20*time.Second {
+		t.Errorf("it left the root that hangs after %s", took)
+	}
+	hq.world.Link(root, world.Anywhere).Heal()
+}
+
+// TestDeadLinkAtRest: both ends notice within a minute that a link at rest is dead. What changes without a record,
+// such as that the province is cut off, does not wait for the next heartbeat.
+func TestDeadLinkAtRest(t *testing.T) { outside(t, testDeadLinkAtRest) }
+
+func testDeadLinkAtRest(t *testing.T) {
+	sites := start(t,
+		spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
+	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
+	time.Sleep(time.Minute)
+	hq.linkTo(gd).Silence()
+	died := time.Now()
+	eventually(t, "the province notices it", func() error {
+		if gd.groups()["hq/gd"].GetDetachedSince() == nil {
+			return errors.New("it is attached")
+		}
+		return nil
+	})
+	time.Sleep(2 * time.Second)
+	if tree, err := ask[view.Tree](sz, "tree"); err != nil || tree.CutOff == nil {
+		t.Errorf("the city does not know that it is cut off: %+v, %v", tree, err)
+	}
+	hq.treeSays("gd-a", "unreachable")
+	if took := time.Since(died); took > time.Minute {
+		t.Errorf("it was noticed after %s", took)
+	}
+	if contact := hq.groups()["hq/gd"].GetLastContact().AsTime(); contact.After(died) {
+		t.Errorf("the last contact is %s after the link died", contact.Sub(died))
+	}
+}
+
+// TestRetriesStayAtTheSite: a site whose registry is down tries 500 refs again and again. Its link is almost as quiet as
+// one at rest, and why has the exact number of attempts.
+func TestRetriesStayAtTheSite(t *testing.T) {
+	if testing.Short() {
+		t.Skip("thousands of attempts take some seconds")
+	}
+	outside(t, testRetriesStayAtTheSite)
+}
+
+func testRetriesStayAtTheSite(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "gd-a", group: "hq/gd", own: true})
+	hq, gd := sites["hq-a"], sites["gd-a"]
+	gd.killRegistry()
+	img := image(1<<10, 1)
+	for i := range 500 {
+		hq.push(fmt.Sprintf("app/web:%d", i), img)
+	}
+	hq.kill()
+	hq.start() // its first sweep finds them
+	link := hq.linkTo(gd)
+	t.Logf("%.0f bytes in the first two minutes", 120*carries(link, 2*time.Minute))
+	rate := carries(link, 11*time.Minute)
+	if t.Logf("then %.1f bytes a second", rate); rate > atRest {
+		t.Errorf("want at most %d", atRest)
+	}
+	if m := hq.groups()["hq/gd"].GetMembers()[0]; m.GetState() != "degraded" || m.GetPending() != 500 {
+		t.Errorf("headquarters knows %v", m)
+	}
+	attempts := func(s *site) uint32 {
+		why, err := s.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:499", Site: "gd-a"})
+		must(t, err)
+		return why.GetHops()[len(why.GetHops())-1].GetAttempts()
+	}
+	if told, exact := attempts(hq), attempts(gd); told != exact || exact < 5 {
+		t.Errorf("why says %d attempts at headquarters, and %d at the site", told, exact)
+	}
+}
