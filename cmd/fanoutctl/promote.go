@@ -88,6 +88,7 @@ groups that were offline, skipped or failed; 5 timed out (--timeout), and the ro
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
 	despiteRollback(cmd, p.req)
+	urgentFlag(cmd, &p.req.Urgent)
 	f.BoolVar(&p.schema, "schema", false, "print the JSON Schema of plans")
 	a.completeFlag(cmd, "to", a.completeRepositories)
 	a.completeFlag(cmd, "plan", a.completePlanOrFile)
@@ -246,7 +247,16 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 }
 
 func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
-	return client.Call(a.traced(ctx), c.StartRollout, req)
+	r, err := client.Call(a.traced(ctx), c.StartRollout, req)
+	if err == nil && req.GetUrgent() && !r.GetRollout().GetUrgent() {
+		if r.GetExisting() {
+			fmt.Fprintln(a.stderr, "Warning: the rollout exists already, and is not urgent. To raise its images, run: fanoutctl publish REF --urgent")
+		} else {
+			a.warnNotUrgent("the rollout")
+		}
+		req.Urgent = false
+	}
+	return r, err
 }
 
 // pin sets the digests that were shown, so that the rollout ignores later pushes.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -28,7 +28,7 @@ const (
 )
 
 func (a *app) publishCommand() *cobra.Command {
-	var wait bool
+	var wait, urgent bool
 	var old existingFlags
 	var pins pinFlags
 	cmd := &cobra.Command{
@@ -59,6 +59,7 @@ remaining sites had failed (fanout retries them until they succeed). The images 
 both cases.`,
 		Example: `  fanoutctl publish team/app:1.4
   fanoutctl publish team/app:1.4 team/web:2.0 --wait --timeout 30m
+  fanoutctl publish team/app:1.4.1 --urgent
   fanoutctl publish team/app:1.4 -o json | jq -r .digest
   kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
   fanoutctl publish --existing --dry-run
@@ -66,6 +67,9 @@ both cases.`,
 		Args:              pins.args(old.args(args(1, most, "at least one REF, or --existing"))),
 		ValidArgsFunction: a.completeRefs(most),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if urgent && (old.existing || pins.file != "") {
+				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
+			}
 			if old.existing {
 				return a.publishExisting(cmd.Context(), args, old.dryRun, wait)
 			}
@@ -82,10 +86,11 @@ both cases.`,
 					refs = append(refs, ref)
 				}
 			}
-			return a.publish(cmd.Context(), refs, wait, pins.duration())
+			return a.publish(cmd.Context(), refs, &adminv1.PublishRequest{Wait: wait, PinFor: pins.duration(), Urgent: urgent})
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
+	urgentFlag(cmd, &urgent)
 	old.add(cmd)
 	pins.add(cmd)
 	return cmd
@@ -99,8 +104,9 @@ type published struct {
 	err   error
 }
 
-func (a *app) publish(ctx context.Context, refs []string, wait bool, pinFor *durationpb.Duration) error {
-	results := make([]published, len(refs))
+// publish publishes each ref with the options of a request.
+func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
+	results, wait := make([]published, len(refs)), options.GetWait()
 	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		progress := a.newProgress(refs, wait)
 		out := &inOrder{emit: func(i int) error { return a.printPublished(refs[i], results[i]) }, ready: make([]bool, len(refs))}
@@ -113,7 +119,9 @@ func (a *app) publish(ctx context.Context, refs []string, wait bool, pinFor *dur
 			}
 			g.Go(func() error {
 				defer published()
-				results[i] = a.publishOne(ctx, c, &adminv1.PublishRequest{Ref: ref, Wait: wait, PinFor: pinFor}, published, following,
+				req := proto.CloneOf(options)
+				req.Ref = ref
+				results[i] = a.publishOne(ctx, c, req, published, following,
 					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
 				if progress.board != nil {
 					return nil // the progress bars use the terminal until all refs are done
@@ -124,6 +132,9 @@ func (a *app) publish(ctx context.Context, refs []string, wait bool, pinFor *dur
 		err := g.Wait()
 		progress.close()
 		for i := range refs {
+			if last := results[i].last; options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
+				a.warnNotUrgent(refs[i])
+			}
 			if err == nil {
 				err = out.done(i)
 			}

@@ -60,7 +60,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun, wa
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
 		slices.SortStableFunc(refs, lowestVersionFirst) // sites put the tags as they come
-		err = a.publish(ctx, refs, wait, nil)
+		err = a.publish(ctx, refs, &adminv1.PublishRequest{Wait: wait})
 	}
 	if err == nil && message != "" {
 		return &exitError{code: exitPartial, text: screen.Clean(message), hint: "Run the command again when all registries at headquarters are available."}

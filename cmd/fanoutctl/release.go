@@ -80,6 +80,7 @@ rollout continues.`,
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace the active rollout of this product, and those of the same refs")
 	f.BoolVar(&p.req.Again, "again", false, againHelp)
 	despiteRollback(cmd, p.req)
+	urgentFlag(cmd, &p.req.Urgent)
 	a.othersFlag(cmd, p.req)
 	return cmd
 }

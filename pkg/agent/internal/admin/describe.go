@@ -257,6 +257,9 @@ func (p *Parts) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
 		return // its record was removed just now
 	}
 	d.Record, d.Shown = rec, p.Desired.Project(rec)
+	if note := urgentNote(rec); note != "" {
+		d.Notes = append(d.Notes, note)
+	}
 	d.Sites = p.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
 	for c := range snap.Conflicts(ref) {
 		d.Conflicts = append(d.Conflicts, p.conflictInfo(c))

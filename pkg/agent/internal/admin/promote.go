@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // rolloutIDLength is the number of characters in the ID of a rollout.
@@ -78,6 +79,7 @@ func (s *Server) startRollout(
 	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: strings.ToLower(rand.Text()[:rolloutIDLength]),
 		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
 		DespiteRollback: req.GetDespiteRollback()}
+	start.Rollout.Urgent = req.GetUrgent() && s.Parts.Node.Catalog().Level() >= catalog.LifecycleLevel
 	if err := plans.Supersede(start, ends, resp); err != nil {
 		return nil, err
 	}

@@ -196,6 +196,9 @@ func (s *Server) followPublish(
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	root, err := s.root().Find(ctx, rootCall{})
+	if err == nil && req.GetUrgent() {
+		rec, err = s.raise(ctx, rec)
+	}
 	if err != nil {
 		return err
 	}
@@ -313,7 +316,7 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 			out.Copies++
 		}
 	}
-	var notes []string
+	notes := []string{urgentNote(rec)}
 	for _, s := range w.GetSites() {
 		if causes.Exact(s.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, s.GetReason()) {
 			notes = append(notes, s.GetReason())

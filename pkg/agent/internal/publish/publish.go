@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,6 +64,22 @@ func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor strin
 		Expect: rec.GetRevision(), Repository: rec.GetRepository(), Tag: rec.GetTag(), Target: rec.GetTarget(),
 		Referrers: rec.GetReferrers(), PushedAt: words.Timestamp(time.Now()), OrderedAt: rec.GetLifecycle().GetOrderedAt(),
 	}, actor)
+}
+
+// Raise makes the image of a record urgent. If the ref has another image by now, it returns the record unchanged.
+func (p *Publisher) Raise(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
+	ref := catalog.RefOf(rec)
+	_, now := p.Desired.Record(ref)
+	if now.GetRevision() < rec.GetRevision() {
+		return nil, causes.ErrChanged // this member has not applied it yet
+	}
+	if catalog.TagDigest(now) != catalog.TagDigest(rec) || catalog.Expired(now) {
+		return rec, nil
+	}
+	raised, _, err := p.proposeRecord(ctx, "publishing", ref, &catalogv1.Change{Kind: &catalogv1.Change_Publish{
+		Publish: &catalogv1.Publish{Expect: now.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+			Target: now.GetTarget(), Urgent: true}}}, actor)
+	return cmp.Or(raised, now), err
 }
 
 // Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry
