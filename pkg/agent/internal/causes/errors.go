@@ -29,6 +29,9 @@ var (
 	// ErrInLine means that the content of a tag is here, and that the tag waits for older ones.
 	ErrInLine = errors.New("older tags are put first")
 
+	// ErrNoPlace means that a delivery needs the link, and that enough others wait for it already.
+	ErrNoPlace = errors.New("other images are fetched first")
+
 	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.
 	ErrChanged = errors.New("changed meanwhile")
 )
@@ -156,5 +159,5 @@ type noAccountError struct{ Err error }
 func (e *noAccountError) Error() string { return e.Err.Error() }
 func (e *noAccountError) Unwrap() error { return e.Err }
 
-// ErrUnkept ends the delivery of a tag when the group keeps only newer ones (subscribe.keep).
-var ErrUnkept = errors.New("newer tags are kept")
+// ErrUnkept ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
+var ErrUnkept = errors.New("the delivery was interrupted")

@@ -98,7 +98,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t c
 	if err := dr.checkTurnToHold(ctx, rec); err != nil {
 		return err
 	}
-	return dr.Refs.WhileKept(ctx, ref, func(ctx context.Context) error {
+	return dr.Refs.WhileKept(ctx, rec, true, func(ctx context.Context) error {
 		shows, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
 			return err

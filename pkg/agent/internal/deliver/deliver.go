@@ -64,7 +64,8 @@ type Deliverer struct {
 	Tracer spans.Tracer
 	Logger *slog.Logger
 
-	sets moveSets
+	sets   moveSets
+	dating work.Turns // by repository: see keepNewestLast
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
@@ -75,7 +76,7 @@ func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours st
 	if m.d != nil {
 		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
 	}
-	return dr.Refs.WhileKept(ctx, m.ref, func(ctx context.Context) error {
+	return dr.Refs.WhileKept(ctx, rec, false, func(ctx context.Context) error {
 		dr.Refs.Begin(m.ref, rec.GetRevision(), ours)
 		return dr.moveAlone(ctx, m, "")
 	})

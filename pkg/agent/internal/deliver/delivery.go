@@ -140,7 +140,11 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
-	d.setBytesLeft(plan.BytesToFetch)
+	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
+		// A source other than the link may take long, too. Only the link insists on a place.
+		priority, _ := d.site.Refs.Priority(d.ref)
+		work.ClaimPlace(ctx, priority, plan.BytesToFetch)
+	}
 	for _, stage := range plan.Stages {
 		g, gctx := errgroup.WithContext(ctx)
 		g.SetLimit(work.ParallelSteps)

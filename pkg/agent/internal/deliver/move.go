@@ -116,10 +116,14 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	if err := dr.Registry.PutManifest(ctx, d.ref.Repository, d.ref.Tag, m); err != nil {
+	put := func() error { return dr.Registry.PutManifest(ctx, d.ref.Repository, d.ref.Tag, m) }
+	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
 		return err
 	}
 	dr.Registry.TagTime.Add(time.Since(began))
+	if d.inOrder {
+		d.keepNewestLast(ctx)
+	}
 	return dr.Store.MarkManifests(d.ref.Repository, store.Held, digest)
 }
 

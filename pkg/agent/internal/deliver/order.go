@@ -1,10 +1,13 @@
 package deliver
 
 import (
+	"context"
 	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // rollbackArrival is how long a rollout's change of a record may take to reach a site, if it is to count as a step of
@@ -25,4 +28,32 @@ func (d *delivery) waitsInLine() bool {
 		time.Since(raw.GetPublishedAt().AsTime()) < rollbackArrival
 	again := st.Base == digest
 	return (again || rollout == "" && !justChanged) && dr.Refs.WaitInLine(d.ref, again)
+}
+
+// keepNewestLast dates the newest release of a repository again after an older tag was put, so that a rule for the
+// most recently pushed images keeps it. Only Harbor dates images by their tags, and a site with such rules accepts
+// deletions. A failure does not fail the delivery, since a deleted newest release is put back.
+func (d *delivery) keepNewestLast(ctx context.Context) {
+	dr, repo := d.site, d.ref.Repository
+	accepts := dr.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
+	if dr.Config.Registry.Type != "harbor" || !accepts || !catalog.IsRelease(d.ref.Tag) {
+		return
+	}
+	newest := dr.Refs.Overtaken(repo, d.rec.GetTarget().GetDigest())
+	if newest == "" {
+		return
+	}
+	done, err := dr.dating.Take(ctx, repo)
+	if err != nil {
+		return
+	}
+	defer done()
+	m, err := dr.Source.Manifest(ctx, transfer.Request{Repository: repo, Root: newest, Digest: newest})
+	if err == nil {
+		err = dr.Registry.Redate(ctx, repo, m.Manifest)
+	}
+	if err != nil {
+		dr.Logger.Warn("the newest release is no longer the most recently pushed image", "repository", repo,
+			"digest", newest, "error", err)
+	}
 }

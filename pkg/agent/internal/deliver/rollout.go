@@ -26,11 +26,13 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 		return false, nil
 	}
 	ref := catalog.RefOf(raw)
-	if err := dr.FetchAhead(ctx, ref); err != nil {
-		return true, err
+	if !dr.canMove(raw) {
+		if err := dr.FetchAhead(ctx, ref); err != nil {
+			return true, err
+		}
 	}
 	for _, o := range with {
-		if !dr.Refs.HasAhead(o) {
+		if !dr.canMove(o) {
 			dr.Refs.Wait(ref, raw.GetRevision(), "its content is here; its tag moves together with "+
 				catalog.RefOf(o).String()+", whose content is not here yet")
 			return true, nil
@@ -43,6 +45,17 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 	}
 	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{raw}, with...),
 		func(raw *catalogv1.Record) (*move, error) { return dr.planMove(ctx, raw) })
+}
+
+// canMove reports whether the image that a tag should show is here. The record's other images may still be missing,
+// such as a staged push that came after the rollout.
+func (dr *Deliverer) canMove(raw *catalogv1.Record) bool {
+	repo, digest := raw.GetRepository(), catalog.TagDigest(dr.Desired.Project(raw))
+	if digest == "" || dr.Refs.HasAhead(raw) {
+		return true
+	}
+	held, _ := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
+	return held
 }
 
 // planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this

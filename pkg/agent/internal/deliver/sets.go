@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -32,18 +33,39 @@ const maxMovesFailed = 256
 
 // moveSet moves the tags of some records together. The caller works on the first record. plan returns the move
 // that a record needs now, or nil.
+//
+// No set waits for the link while it has the turn. If content turns out to be missing, it is fetched afterwards, and
+// the set is tried again.
 func (dr *Deliverer) moveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) error {
-	if err := dr.sets.turn.Lock(ctx); err != nil {
+	set, err := dr.moveInTurn(work.WithoutLink(ctx), rollout, records, plan)
+	if !errors.Is(err, causes.ErrNoPlace) {
 		return err
 	}
+	return dr.Refs.WhileKept(ctx, records[0], true, func(ctx context.Context) error {
+		for _, m := range set {
+			onlyPrepare := func(context.Context) error { return causes.ErrChanged }
+			if err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt), onlyPrepare); !errors.Is(err, causes.ErrChanged) {
+				return err
+			}
+		}
+		return causes.ErrChanged
+	})
+}
+
+// moveInTurn is one attempt of moveSet. It returns the moves that it has planned.
+func (dr *Deliverer) moveInTurn(
+	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
+) (set []*move, err error) {
+	if err := dr.sets.turn.Lock(ctx); err != nil {
+		return nil, err
+	}
 	defer dr.sets.turn.Unlock()
-	var set []*move
 	for _, raw := range records {
 		m, err := plan(raw)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if m != nil {
 			set = append(set, m)
@@ -52,15 +74,15 @@ func (dr *Deliverer) moveSet(
 	slices.SortFunc(set, func(x, y *move) int { return x.ref.Compare(y.ref) })
 	moved, unsupported, err := dr.applyAll(ctx, catalog.RefOf(records[0]), rollout, set)
 	if err != nil {
-		return err
+		return set, err
 	}
 	delete(dr.sets.failed, rollout)
 	for _, m := range moved {
 		if err := dr.finish(m, rollout); err != nil {
-			return err
+			return set, err
 		}
 	}
-	return unsupported
+	return set, unsupported
 }
 
 // applyAll moves a set of tags, and returns those that moved. When one fails, it puts the others back. The one that

@@ -188,14 +188,15 @@ func (k *Keeper) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error
 		if _, err := k.Publisher.ForgetLost(ctx, f.ref, unlisted); err != nil {
 			return err
 		}
-		if v.Referrers {
-			k.Queue.Add(f.key)
-		}
 	}
-	if v.Referrers {
-		return k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	if !v.Referrers {
+		return k.Refs.Delivered(f.rec, f.since)
 	}
-	return k.Refs.Delivered(f.rec, f.since)
+	err := k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	if k.Config.Headquarters() && !errors.Is(err, causes.ErrNoPlace) {
+		k.Queue.Add(f.key)
+	}
+	return err
 }
 
 // checkSigned returns an error if a verdict follows from a record that this site must not apply, since a group

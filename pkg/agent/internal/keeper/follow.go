@@ -138,6 +138,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 // QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
 	f.Refs.See(raw)
+	f.Refs.Supersede(raw)
 	if !catalog.Tombstone(raw) {
 		f.Names.Claim(raw.GetRepository())
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/parttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -126,6 +127,7 @@ func (s *site) IsListed(context.Context, catalog.Ref) (bool, error)             
 func (s *site) Intact(context.Context) (bool, error)                               { return !s.wiped, nil }
 func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool                   { return s.lost }
 func (s *site) Expects(work.Key, string) bool                                      { return false }
+func (s *site) Get(work.Key) (a publish.Announcement, ok bool)                     { return a, false }
 func (s *site) NoteShown(work.Key, string, time.Time)                              {}
 func (s *site) AwaitsPush(work.Key, string) bool                                   { return false }
 func (s *site) FetchAhead(context.Context, catalog.Ref) error                      { return nil }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"time"
 
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -18,10 +20,16 @@ const standbyPoll = 5 * time.Second
 
 // Work takes keys from the queue until ctx ends. The site must have its catalog.
 func (k *Keeper) Work(ctx context.Context) {
+	k.Queue.Prioritize(k.priority)
 	k.Queue.Serve(ctx, work.Workers, func(key work.Key) {
-		err := k.handle(ctx, key)
+		err := k.handle(k.Queue.Working(ctx, key), key)
 		if ctx.Err() != nil {
 			k.Queue.Done(key, 0)
+			return
+		}
+		if errors.Is(err, causes.ErrNoPlace) {
+			k.Refs.AwaitPlace(catalog.Ref{Repository: key.Repository, Tag: key.Tag})
+			k.Queue.AwaitPlace(key)
 			return
 		}
 		if wait, firm := k.retryAfter(key, err); firm {
@@ -30,6 +38,18 @@ func (k *Keeper) Work(ctx context.Context) {
 			k.Queue.Done(key, wait)
 		}
 	})
+}
+
+// priority returns the priority of the work for a key. A deletion, and a change that the registry has reported, go
+// before the backlog.
+func (k *Keeper) priority(key work.Key) transferv1.Priority {
+	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
+	p, _ := k.Refs.Priority(ref)
+	raw, _ := k.Desired.Catalog().Get(ref)
+	if _, announced := k.Announced.Get(key); announced || key.Digest != "" || catalog.Tombstone(raw) {
+		return max(p, transferv1.Priority_PRIORITY_PUSH)
+	}
+	return p
 }
 
 // retryAfter reports the outcome of an attempt and returns the wait before the next one; 0: none is needed.

@@ -18,7 +18,7 @@ import (
 // A release that has failed, or that waits for anything else, is not in the line.
 
 const (
-	// freshWait is how long a fresh push waits in the line.
+	// freshWait is how long a fresh push waits for other fresh pushes. It does not wait for a backlog.
 	freshWait = 10 * time.Second
 	// freshArrival is how soon after its publication the record of a fresh push reaches a site.
 	freshArrival = 30 * time.Second
@@ -97,12 +97,12 @@ func (t *Table) WaitInLine(ref catalog.Ref, again bool) (waits bool) {
 			return
 		}
 		first := t.firstInLine(ref.Repository)
-		if first == e.inLine && !t.receiving {
+		if first == e.inLine && !t.receiving || catalog.Urgent(e.inLine, time.Now()) {
 			return
 		}
 		if since := e.pending.GetSince().AsTime(); !again && t.isFresh(e.inLine, since) {
 			left := freshWait - time.Since(since)
-			if left <= 0 {
+			if left <= 0 || !t.isFresh(first, t.pending[catalog.RefOf(first).String()].GetSince().AsTime()) {
 				return
 			}
 			t.deps.Queue.Later(work.KeyOf(ref), left)

@@ -2,6 +2,7 @@ package refs
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,11 +18,13 @@ const recentRollout = 72 * time.Hour
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 	raw, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
-	byRollout := func(r *catalogv1.Release) bool { return r.GetRollout() != "" }
+	// A rollback that has ended leaves no release.
+	byRollout := strings.HasPrefix(raw.GetPublishedBy(), "rollout/") ||
+		slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 	switch {
-	case time.Now().Before(raw.GetLifecycle().GetUrgentUntil().AsTime()):
+	case catalog.Urgent(raw, time.Now()):
 		return transferv1.Priority_PRIORITY_URGENT, p.GetBytesLeft()
-	case slices.ContainsFunc(raw.GetReleases(), byRollout) && time.Since(raw.GetPublishedAt().AsTime()) < recentRollout:
+	case byRollout && time.Since(raw.GetPublishedAt().AsTime()) < recentRollout:
 		return transferv1.Priority_PRIORITY_ROLLOUT, p.GetBytesLeft()
 	case p != nil && t.isFresh(raw, p.GetSince().AsTime()):
 		return transferv1.Priority_PRIORITY_PUSH, p.GetBytesLeft()

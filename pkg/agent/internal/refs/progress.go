@@ -1,7 +1,7 @@
 package refs
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"maps"
 	"time"
@@ -112,6 +112,15 @@ func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows, reason strin
 	})
 }
 
+// AwaitPlace moves a ref back to Waiting, because other deliveries use the link. Its bytes that are left stay known.
+func (t *Table) AwaitPlace(ref catalog.Ref) {
+	t.amend(ref, func(p *treev1.PendingRef) {
+		if p.State == Delivering {
+			p.State, p.Reason = Waiting, cmp.Or(p.Reason, causes.ErrNoPlace.Error())
+		}
+	})
+}
+
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 	t.amend(ref, func(p *treev1.PendingRef) { p.BytesLeft = n })
@@ -121,33 +130,6 @@ func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 func (t *Table) ClearRefused(ref catalog.Ref) {
 	if t.Pending(ref).GetRefused() {
 		t.amend(ref, func(p *treev1.PendingRef) { p.Refused = false })
-	}
-}
-
-// WhileKept calls deliver with a context that ends when the group no longer keeps the ref. Then it returns
-// causes.ErrChanged.
-func (t *Table) WhileKept(ctx context.Context, ref catalog.Ref, deliver func(context.Context) error) error {
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	t.edit(ref, func(e *entry) { e.stop = &stop })
-	defer t.edit(ref, func(e *entry) {
-		if e.stop == &stop {
-			e.stop = nil
-		}
-	})
-	if raw, _ := t.deps.Desired.Catalog().Get(ref); catalog.Optional(raw) || !t.deps.Desired.Keeps(ref) {
-		return causes.ErrChanged
-	}
-	if err := deliver(ctx); !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
-		return err
-	}
-	return causes.ErrChanged
-}
-
-// Unkeep ends the delivery of a ref that the group no longer keeps, if there is one.
-func (t *Table) Unkeep(ref catalog.Ref) {
-	if stop := t.get(ref).stop; stop != nil {
-		(*stop)(causes.ErrUnkept)
 	}
 }
 

@@ -10,7 +10,6 @@
 package refs
 
 import (
-	"context"
 	"sync"
 	"time"
 
@@ -88,9 +87,10 @@ type entry struct {
 	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
 	push    *unpublished       // a change in this registry that the catalog lacks
 	parked  Parked
-	inLine  *catalogv1.Record        // its record in the line, or nil
-	aside   bool                     // it has left the line, although it is pending
-	stop    *context.CancelCauseFunc // ends the delivery in progress
+	inLine  *catalogv1.Record // its record in the line, or nil
+	aside   bool              // it has left the line, although it is pending
+	running *running          // the delivery in progress
+	putting bool              // it puts the tag just now
 
 	ahead   uint64 // the revision whose content is all here, whatever the tag shows
 	repair  uint64 // the number of the last loss that is not repaired

@@ -182,7 +182,7 @@ func TestTable_Park(t *testing.T) {
 func TestTable_UnkeepEndsADelivery(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	err := f.WhileKept(t.Context(), v1, func(ctx context.Context) error {
+	err := f.WhileKept(t.Context(), f.record(v1), false, func(ctx context.Context) error {
 		if f.Unkeep(v2); ctx.Err() != nil {
 			t.Error("another ref ended the delivery")
 		}

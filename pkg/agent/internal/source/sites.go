@@ -7,6 +7,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -54,8 +55,11 @@ func (x *Sites) Has(ctx context.Context, req transfer.Request) (bool, error) {
 	return x.FindForeign(ctx, req.Purpose(), req.Digest)
 }
 
-// Open implements Source.
+// Open implements Source. This is where a delivery begins to wait for the link, so it needs a place.
 func (x *Sites) Open(ctx context.Context, req transfer.Request) (Blob, error) {
+	if r := x.rank(req); !work.ClaimPlace(ctx, r.Priority, max(r.Left, req.Size)) {
+		return nil, causes.ErrNoPlace
+	}
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {
 		return nil, x.offerWindow(req, err)

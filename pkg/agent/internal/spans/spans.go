@@ -125,7 +125,8 @@ func Cause(raw, rec *catalogv1.Record, group, ours string) string {
 func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
 	switch {
 	case !span.Recorded(), err == nil:
-	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrInLine), errors.Is(context.Cause(ctx), causes.ErrUnkept):
+	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrInLine), errors.Is(err, causes.ErrNoPlace),
+		errors.Is(context.Cause(ctx), causes.ErrUnkept):
 		span.Text(tracing.Outcome, outcomeSuperseded)
 	case ctx.Err() != nil:
 		span.Text(tracing.Outcome, outcomeStopped)

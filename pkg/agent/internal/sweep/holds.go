@@ -122,3 +122,15 @@ func (s *Sweeper) needsHold(snap *catalog.Snapshot, repo, digest string) (bool, 
 	stage, err := s.Refs.Stage(snap, repo, digest)
 	return stage.NeedsHold(), err
 }
+
+// releaseDate removes a tag that dates an image, when a newer release has arrived or the image is no longer wanted.
+func (s *Sweeper) releaseDate(ctx context.Context, ref catalog.Ref) error {
+	shown, err := s.Registry.Observe(ctx, ref)
+	if err != nil || shown == "" || s.Desired.Shadows(ref.Repository) {
+		return err
+	}
+	if needed, err := s.Refs.NeedsDate(ref.Repository, shown); needed || err != nil {
+		return err
+	}
+	return s.Registry.DeleteTag(ctx, ref.Repository, ref.Tag)
+}

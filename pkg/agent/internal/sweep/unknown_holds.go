@@ -24,6 +24,9 @@ const unknownHoldKeys = "hold-unknown/"
 
 // noteHold notes a hold in the registry, unless this agent knows it or another one may need it.
 func (s *Sweeper) noteHold(ctx context.Context, ref catalog.Ref, shown string) error {
+	if local.IsDateTag(ref.Tag) {
+		return s.releaseDate(ctx, ref)
+	}
 	if s.Config.Registry.Shared != "" || !s.inCatalog(ref.Repository) {
 		return nil
 	}

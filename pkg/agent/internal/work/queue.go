@@ -2,15 +2,17 @@ package work
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 )
 
-// Workers is the number of refs that are processed at once. Most of them wait for content.
+// Workers is the number of keys of one priority that are processed at once, besides those that fetch content.
 const Workers = 32
 
 // ParallelSteps is the number of steps of one delivery that run at once.
@@ -62,30 +64,21 @@ const (
 	SweptOld
 )
 
-// lines is the number of lines in which keys wait.
-const lines = 3
-
-// oldEvery means that one in so many keys of the sweep is a SweptOld one, even if others wait.
-const oldEvery = 4
-
 // Queue has each key at most once, gives a key to one worker at a time, and returns failed keys after a growing wait.
-// A key that is added while a worker has it is processed again afterwards. Keys of the sweep come after all others,
-// and get only a part of the workers.
+// A key that is added while a worker has it is processed again afterwards. lines.go says which key is next.
 type Queue struct {
-	mu      sync.Mutex
-	ready   [lines][]Key // prompted; swept; SweptOld. A key that was swept first and prompted then is in both, and counts in the first.
-	queued  map[Key]Cause
-	active  map[Key]Cause
-	again   map[Key]Cause
-	busy    map[string]int          // active keys of a repository
-	sweeps  int                     // active keys that were swept
-	turn    int                     // of swept keys
-	held    map[string][lines][]Key // ready keys of a repository that is as busy as it may be: each done lets one go
-	timers  map[Key]*waiting
-	failed  map[Key]int
-	wake    chan struct{}
-	ended   chan struct{} // closed when work on some key ends; nil while nobody waits for that
-	stopped bool
+	mu       sync.Mutex
+	lines    lines
+	queued   map[Key]entry
+	active   map[Key]entry
+	again    map[Key]Cause
+	unranked map[Key]bool // prompted keys whose priority is not known yet
+	priority func(Key) transferv1.Priority
+	timers   map[Key]*waiting
+	failed   map[Key]int
+	wake     chan struct{}
+	ended    chan struct{} // closed when work on some key ends; nil while nobody waits for that
+	stopped  bool
 }
 
 // waiting is the wait of a key. Hurry does not end a firm one, which somebody asked for.
@@ -98,10 +91,16 @@ type waiting struct {
 // NewQueue returns an empty queue.
 func NewQueue() *Queue {
 	return &Queue{
-		queued: map[Key]Cause{}, active: map[Key]Cause{}, again: map[Key]Cause{},
-		timers: map[Key]*waiting{}, failed: map[Key]int{}, busy: map[string]int{}, held: map[string][lines][]Key{},
-		wake: make(chan struct{}, 1),
+		lines: newLines(), queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{},
+		unranked: map[Key]bool{}, timers: map[Key]*waiting{}, failed: map[Key]int{}, wake: make(chan struct{}, 1),
 	}
+}
+
+// Prioritize sets the function that gives prompted keys their priority. It is called without any lock.
+func (q *Queue) Prioritize(priority func(Key) transferv1.Priority) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.priority = priority
 }
 
 // Add adds k. It ends any wait after a failure.
@@ -149,34 +148,33 @@ func (q *Queue) addLocked(k Key, why Cause) {
 		}
 		return
 	}
-	was, queued := q.queued[k]
-	if queued && was <= why {
+	e, queued := q.queued[k]
+	if queued && why != Prompted && e.why <= why {
 		return
 	}
-	q.queued[k] = why
-	if !queued || line(was) != line(why) {
-		q.ready[line(why)] = append(q.ready[line(why)], k)
-		q.signal()
+	if !queued {
+		e = entry{key: k, ticket: q.lines.nextTicket()}
 	}
+	if e.why = why; why == Prompted {
+		q.unranked[k] = true
+	}
+	q.enqueue(e, lineFor(why))
 }
 
-// line returns the line in which a key waits.
-func line(why Cause) int {
-	switch why {
-	case Prompted:
-		return 0
-	case SweptOld:
-		return 2
-	}
-	return 1
+// enqueue puts a key into a line, and takes it out of any other.
+func (q *Queue) enqueue(e entry, l line) {
+	q.dequeue(e.key)
+	e.line = l
+	q.queued[e.key] = e
+	q.lines.add(e)
+	q.signal()
 }
 
-// order returns the order of the lines for the next key.
-func (q *Queue) order() [lines]int {
-	if q.turn%oldEvery == oldEvery-1 {
-		return [lines]int{0, 2, 1}
+func (q *Queue) dequeue(k Key) {
+	if e, queued := q.queued[k]; queued {
+		delete(q.queued, k)
+		q.lines.remove(e)
 	}
-	return [lines]int{0, 1, 2}
 }
 
 func (q *Queue) signal() {
@@ -186,35 +184,36 @@ func (q *Queue) signal() {
 	}
 }
 
-// Serve calls handle for each key, in a goroutine of its own and for up to limit keys at once. An empty queue thus
-// costs no goroutines. handle must call Done or Postpone. Serve returns when ctx and all calls have ended.
-func (q *Queue) Serve(ctx context.Context, limit int64, handle func(Key)) {
+// Serve calls handle for each key, in a goroutine of its own and for up to limit keys of a priority at once. An empty
+// queue thus costs no goroutines. handle must call Done, Postpone or AwaitPlace. Serve returns when ctx and all calls
+// have ended.
+func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
+	q.mu.Lock()
+	q.lines.workers = limit
+	q.mu.Unlock()
 	var running sync.WaitGroup
 	defer running.Wait()
-	free := semaphore.NewWeighted(limit)
-	for free.Acquire(ctx, 1) == nil {
-		k, ok := q.Next(ctx)
-		if !ok {
-			return
+	for ctx.Err() == nil {
+		if k, ok := q.Next(ctx); ok {
+			running.Go(func() { handle(k) })
 		}
-		running.Go(func() {
-			defer free.Release(1)
-			handle(k)
-		})
 	}
 }
 
 // Next waits for a key, which the caller then has. Done or Postpone must follow.
 func (q *Queue) Next(ctx context.Context) (Key, bool) {
 	for {
+		q.rank()
 		q.mu.Lock()
-		k, ok := q.takeLocked()
-		if ok && len(q.ready[0])+len(q.ready[1])+len(q.ready[2]) > 0 {
+		e, ok := q.lines.take()
+		if ok {
+			delete(q.queued, e.key)
+			q.active[e.key] = e
 			q.signal()
 		}
 		q.mu.Unlock()
 		if ok {
-			return k, true
+			return e.key, true
 		}
 		select {
 		case <-ctx.Done():
@@ -224,32 +223,25 @@ func (q *Queue) Next(ctx context.Context) (Key, bool) {
 	}
 }
 
-func (q *Queue) takeLocked() (Key, bool) {
-	for _, l := range q.order() {
-		for len(q.ready[l]) > 0 && (l == 0 || q.sweeps < sweepWorkers) {
-			k := q.ready[l][0]
-			q.ready[l] = q.ready[l][1:]
-			why, queued := q.queued[k]
-			if !queued || line(why) != l {
-				continue // it went by the other line
-			}
-			if q.busy[k.Repository] >= PerRepository {
-				held := q.held[k.Repository]
-				held[l] = append(held[l], k)
-				q.held[k.Repository] = held
-				continue
-			}
-			delete(q.queued, k)
-			q.active[k] = why
-			q.busy[k.Repository]++
-			if l > 0 {
-				q.sweeps++
-				q.turn++
-			}
-			return k, true
-		}
+// rank moves newly prompted keys to the line of their priority. Add can't do that, since its callers hold locks.
+func (q *Queue) rank() {
+	q.mu.Lock()
+	keys, priority := slices.Collect(maps.Keys(q.unranked)), q.priority
+	if len(keys) > 0 {
+		q.unranked = map[Key]bool{}
 	}
-	return Key{}, false
+	q.mu.Unlock()
+	if priority == nil {
+		return
+	}
+	for _, k := range keys {
+		l := line{priority: priority(k)}
+		q.mu.Lock()
+		if e, queued := q.queued[k]; queued && e.why == Prompted && e.line.size == 0 && e.line != l {
+			q.enqueue(e, l)
+		}
+		q.mu.Unlock()
+	}
 }
 
 // Take waits until no worker has k, and takes it for a caller that is not a worker. Done must follow. If k is queued,
@@ -259,12 +251,11 @@ func (q *Queue) Take(ctx context.Context, k Key) error {
 		q.mu.Lock()
 		_, active := q.active[k]
 		if !active {
-			if why, queued := q.queued[k]; queued {
-				delete(q.queued, k)
-				q.again[k] = why
+			if e, queued := q.queued[k]; queued {
+				q.dequeue(k)
+				q.again[k] = e.why
 			}
-			q.active[k] = Prompted
-			q.busy[k.Repository]++
+			q.active[k] = entry{key: k, line: noLine}
 			q.mu.Unlock()
 			return nil
 		}
@@ -285,7 +276,7 @@ func (q *Queue) Take(ctx context.Context, k Key) error {
 func (q *Queue) Cause(k Key) Cause {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.active[k]
+	return q.active[k].why
 }
 
 // Failures returns the number of failures of k in a row.
@@ -320,16 +311,7 @@ func (q *Queue) Postpone(k Key, wait time.Duration) { q.end(k, wait, true) }
 func (q *Queue) end(k Key, wait time.Duration, firm bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	why := q.active[k]
-	delete(q.active, k)
-	if q.ended != nil {
-		close(q.ended)
-		q.ended = nil
-	}
-	if line(why) > 0 {
-		q.sweeps--
-	}
-	q.release(k.Repository)
+	why := q.release(k).why
 	again, added := q.again[k]
 	delete(q.again, k)
 	if wait > 0 {
@@ -346,9 +328,6 @@ func (q *Queue) end(k Key, wait time.Duration, firm bool) {
 		q.addLocked(k, again)
 	case wait > 0:
 		q.waitLocked(k, wait, firm, why)
-	}
-	if line(why) > 0 && len(q.ready[1])+len(q.ready[2]) > 0 {
-		q.signal()
 	}
 }
 
@@ -376,26 +355,19 @@ func (q *Queue) Hurry() {
 	}
 }
 
-// release frees a worker of a repository for the next key that was held back. q.mu is held.
-func (q *Queue) release(repository string) {
-	if q.busy[repository]--; q.busy[repository] <= 0 {
-		delete(q.busy, repository)
+// release takes a key from its worker, and returns its entry.
+func (q *Queue) release(k Key) entry {
+	e, active := q.active[k]
+	delete(q.active, k)
+	if active {
+		q.lines.leave(e)
 	}
-	held := q.held[repository]
-	for l := range held {
-		for len(held[l]) > 0 {
-			k := held[l][0]
-			held[l] = held[l][1:]
-			if why, queued := q.queued[k]; !queued || line(why) != l {
-				continue // it went by the other line
-			}
-			q.held[repository] = held
-			q.ready[l] = append(q.ready[l], k)
-			q.signal()
-			return
-		}
+	if q.ended != nil {
+		close(q.ended)
+		q.ended = nil
 	}
-	delete(q.held, repository)
+	q.signal()
+	return e
 }
 
 // Later adds k after some time, unless it is queued or waits already.
@@ -431,12 +403,13 @@ func (q *Queue) Idle() bool {
 func (q *Queue) HasSwept() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, keys := range []map[Key]Cause{q.active, q.queued, q.again} {
-		for _, why := range keys {
-			if why == Swept || why == SweptWhole {
+	swept := func(why Cause) bool { return why == Swept || why == SweptWhole }
+	for _, keys := range []map[Key]entry{q.active, q.queued} {
+		for _, e := range keys {
+			if swept(e.why) {
 				return true
 			}
 		}
 	}
-	return false
+	return slices.ContainsFunc(slices.Collect(maps.Values(q.again)), swept)
 }
