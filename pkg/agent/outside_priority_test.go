@@ -1,0 +1,271 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// takes returns how long after a change the site's fake registry shows a digest under a ref; "" means no tag.
+func (s *site) takes(ref, digest string, change func()) time.Duration {
+	s.t.Helper()
+	repo, tag, _ := strings.Cut(ref, ":")
+	began := time.Now()
+	for change(); s.faulty.Tag(repo, tag) != digest; time.Sleep(10 * time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			s.t.Fatalf("%s does not show %q under %s", s.name, digest, ref)
+		}
+	}
+	return time.Since(began)
+}
+
+// release promotes refs as "stable" to all groups.
+func (s *site) release(urgent bool, refs ...string) promotion {
+	s.t.Helper()
+	got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "stable", Urgent: urgent})
+	must(s.t, err)
+	return promotion{s, got.GetRollout().GetId()}
+}
+
+// Two hops down, on links of 10 Mbit/s, nothing waits for a backlog in the same repository that has more refs than there
+// are workers and places.
+func TestHotfixOvertakesBacklog(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		const rate, fixSize, backlog = 10_000_000 / 8, 256 << 10, 60
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
+			spec{name: "sz-a", group: "hq/gd/sz", fake: true})
+		hq, sz, link := sites["hq-a"], sites["sz-a"], sites["hq-a"].linkTo(sites["gd-a"])
+		link.Shape(rate, 25*time.Millisecond)
+		sites["gd-a"].linkTo(sz).Shape(rate, 25*time.Millisecond)
+		good, bad := hq.push("app/web:stable", image(1<<10, 1)), hq.push("app/web:bad", image(1<<10, 1))
+		hq.quiet("app/web:stable", good)
+		hq.quiet("app/web:bad", bad)
+		there := func() (forward, back time.Duration) {
+			var p promotion
+			forward = sz.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") })
+			back = sz.takes("app/web:stable", good, func() { p.steer("rollback") })
+			p.until("the end", func(r *catalogv1.Rollout) error { return says(r.GetPhase(), catalog.RolloutRolledBack) })
+			return forward, back
+		}
+		idleForward, idleBack := there()
+
+		link.Cut()
+		var last string
+		for n := range backlog {
+			last = hq.push(fmt.Sprint("app/web:1.", n), image(400<<10, 1))
+		}
+		time.Sleep(time.Minute)
+		link.Heal()
+		sz.shows("app/web:1.0", hq.digestOf("app/web:1.0"))
+
+		fix := image(fixSize, 1)
+		took := sz.takes("app/web:fix", fix.Manifest.Digest, func() { hq.push("app/web:fix", fix) })
+		if most := 2*time.Second + fixSize*time.Second/rate; took > most {
+			t.Errorf("the fix took %v, want at most %v", took, most)
+		}
+		forward, back := there()
+		// Each message waits for the content that a link has queued.
+		if back > idleBack+500*time.Millisecond || forward > idleForward+time.Second {
+			t.Errorf("a promotion and a rollback took %v and %v, but %v and %v on idle links", forward, back, idleForward, idleBack)
+		}
+		deletion := sz.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
+		latest := fmt.Sprint("app/web:1.", backlog-1)
+		raised := sz.takes(latest, last, func() {
+			all, err := hq.publishes(&adminv1.PublishRequest{Ref: latest, Urgent: true})
+			must(t, err)
+			must(t, says(all[0].GetMessage(), "it is urgent until "))
+		})
+		if deletion > time.Second || raised > 2*time.Second {
+			t.Errorf("a deletion took %v, and an image of the backlog that became urgent %v", deletion, raised)
+		}
+		t.Logf("fix %v, promotion %v (idle %v), rollback %v (idle %v), deletion %v, urgent %v",
+			took, forward, idleForward, back, idleBack, deletion, raised)
+		waiting := fmt.Sprint("app/web:1.", backlog-2)
+		hq.where(waiting, "sz-a", func(w view.Site) error {
+			if w.BytesLeft < 400<<10 {
+				return errors.New("its bytes are not known")
+			}
+			return inState("waiting", "other images are fetched first")(w)
+		})
+		sz.shows(waiting, hq.digestOf(waiting))
+	})
+}
+
+func (s *site) digestOf(ref string) string {
+	s.t.Helper()
+	repo, tag, _ := strings.Cut(ref, ":")
+	d, err := s.registry.Resolve(s.t.Context(), repo, tag)
+	must(s.t, err)
+	return d.GetDigest()
+}
+
+// On a link on which 1 MiB takes a minute, a new record does not wait for the delivery of its ref's earlier one.
+func TestNewRecordEndsADelivery(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		link := hq.linkTo(gd)
+		link.Shape(16<<10, time.Millisecond)
+		large := func(ref string) {
+			hq.push(ref, image(mib, 1))
+			time.Sleep(5 * time.Second)
+			hq.where(ref, "gd-a", inState("delivering"))
+		}
+		soon := func(what, ref, digest string, change func()) {
+			t.Helper()
+			if took := gd.takes(ref, digest, change); took > 10*time.Second {
+				t.Errorf("%s took %v", what, took)
+			}
+		}
+		small := func(ref string) string {
+			digest := hq.push(ref, image(1<<10, 1))
+			hq.quiet(ref, digest)
+			return digest
+		}
+		small("app/web:latest")
+		good := small("prod/web:stable")
+		small("prod/api:stable")
+		small("prod/web:2")
+		bad := small("prod/api:2")
+
+		link.Cut()
+		hq.push("app/web:latest", image(mib, 1))
+		time.Sleep(time.Minute)
+		link.Heal()
+		hq.where("app/web:latest", "gd-a", inState("delivering"))
+		fix := image(1<<10, 1)
+		soon("a push over the backlog", "app/web:latest", fix.Manifest.Digest, func() { hq.push("app/web:latest", fix) })
+
+		large("app/web:latest")
+		fix = image(1<<10, 1)
+		hq.push("app/web:latest", fix)
+		time.Sleep(10 * time.Second)
+		if gd.faulty.Tag("app/web", "latest") == fix.Manifest.Digest {
+			t.Error("a push has ended the delivery of an earlier push, so steady pushes would starve the site")
+		}
+		soon("an urgent push", "app/web:latest", fix.Manifest.Digest, func() {
+			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:latest", Urgent: true})
+			must(t, err)
+		})
+
+		large("app/web:latest")
+		soon("a deletion", "app/web:latest", "", func() { hq.unpublish("app/web:latest") })
+
+		hq.stage()
+		p := hq.release(true, "prod/web:2", "prod/api:2")
+		p.in(catalog.RolloutSucceeded, 1)
+		gd.shows("prod/api:stable", bad)
+		time.Sleep(time.Minute)
+		large("prod/web:stable")
+		isUrgent := func() bool {
+			doc, err := hq.admin.Describe(t.Context(), &adminv1.DescribeRequest{Name: "prod/web:stable"})
+			must(t, err)
+			return strings.Contains(strings.Join(doc.GetNotes(), " "), "it is urgent until ")
+		}
+		before := isUrgent()
+		soon("a rollback of two tags", "prod/web:stable", good, func() { p.steer("rollback") })
+		if before || !isUrgent() {
+			t.Errorf("the staged push is urgent: %v; the rollback is: %v", before, isUrgent())
+		}
+	})
+}
+
+// A set of tags whose content the registry has lost waits for the link, and another set moves meanwhile.
+func TestSetsDoNotWaitForEachOthersContent(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		lost, digests := image(256<<10, 1), map[string]string{}
+		hq.quiet("a/web:stable", hq.push("a/web:stable", lost))
+		for _, ref := range []string{"a/api:stable", "a/web:2", "a/api:2", "b/web:2", "b/api:2"} {
+			digests[ref] = hq.push(ref, image(1<<10, 1))
+			hq.quiet(ref, digests[ref])
+		}
+		p := hq.release(false, "a/web:2", "a/api:2")
+		p.in(catalog.RolloutSucceeded, 1)
+		for _, b := range lost.Blobs {
+			gd.faulty.RemoveBlob("a/web", registry.DigestOf(b))
+		}
+		hq.linkTo(gd).Shape(8<<10, time.Millisecond)
+		p.steer("rollback")
+		time.Sleep(3 * time.Second)
+		took := gd.takes("b/web:stable", digests["b/web:2"], func() { hq.release(false, "b/web:2", "b/api:2") })
+		if took > 15*time.Second || gd.faulty.Tag("a/api", "stable") != digests["a/api:2"] {
+			t.Errorf("the other set took %v, and the registry shows %v", took, gd.faulty.Tags())
+		}
+		gd.shows("a/web:stable", lost.Manifest.Digest)
+		gd.shows("a/api:stable", digests["a/api:stable"])
+	})
+}
+
+// After a fix has overtaken the backlog of its repository, Harbor still takes it for the most recently pushed image.
+func TestBacklogDoesNotDisplaceTheNewestRelease(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"},
+			spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true, extra: "drift: {deleted: accept}\nsweep: {interval: 20s}\n"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		link := hq.linkTo(gd)
+		link.Shape(16<<10, time.Millisecond)
+		var mu sync.Mutex
+		var tags []string // as Harbor dates them: a tag that shows its digest already does not move
+		gd.faulty.OnMove(func(ref, digest string) {
+			mu.Lock()
+			defer mu.Unlock()
+			tag, ok := strings.CutPrefix(ref, "app/web:")
+			if tags = slices.DeleteFunc(tags, func(t string) bool { return ok && t == tag }); ok && digest != "" {
+				tags = append(tags, tag)
+			} else if ok && !registry.IsHoldTag(tag) {
+				t.Errorf("%s has vanished", ref)
+			}
+		})
+		retained := func() string {
+			mu.Lock()
+			defer mu.Unlock()
+			return gd.faulty.Tag("app/web", tags[len(tags)-1])
+		}
+
+		link.Cut()
+		for n := range 4 {
+			hq.push(fmt.Sprint("app/web:1.", n), image((64+n*32)<<10, 1))
+		}
+		time.Sleep(time.Minute)
+		link.Heal()
+		hq.where("app/web:1.3", "gd-a", inState("delivering"))
+		fix := hq.push("app/web:1.4", image(1<<10, 1))
+		gd.shows("app/web:1.4", fix)
+		must(t, gd.gone("app/web:1.3"))
+		for n := range 4 {
+			ref := fmt.Sprint("app/web:1.", n)
+			if hq.quiet(ref, hq.digestOf(ref)); retained() != fix {
+				t.Errorf("after %s the fix is not the most recently pushed image", ref)
+			}
+		}
+		if time.Sleep(time.Minute); retained() != fix {
+			t.Error("a sweep has taken the date from the fix")
+		}
+
+		next := hq.push("app/web:1.5", image(1<<10, 1))
+		hq.quiet("app/web:1.5", next)
+		eventually(t, "only the releases have tags", func() error {
+			if all := slices.Collect(maps.Keys(gd.faulty.Tags())); strings.Contains(fmt.Sprint(all), registry.HoldPrefix) {
+				return fmt.Errorf("%v", all)
+			}
+			return nil
+		})
+		if retained() != next {
+			t.Error("the next release is not the most recently pushed image")
+		}
+	})
+}
