@@ -46,6 +46,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/keeper": 17, "pkg/agent/internal/sweep": 17, "pkg/agent/internal/report": 18,
 	"pkg/agent/internal/purge":     16,
 	"pkg/agent/internal/diagnose":  18,
+	"pkg/agent/internal/links":     15,
 	"pkg/agent/internal/expiry":    16,
 	"pkg/agent/internal/promotion": 19,
 	"pkg/agent/internal/admin":     20,

@@ -36,6 +36,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/links"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
@@ -150,6 +151,7 @@ type Agent struct {
 	webhooks         *upkeep.Webhooks
 	rollouts         *rollout.Runner
 	issuer           *issuer.Service
+	links            *links.Site
 	health           *report.Health
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
@@ -273,6 +275,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { a.Events.ReportContacts(gctx, a.Node, a.Config.Group); return nil })
 	g.Go(func() error { a.applyInitialAccess(gctx); return nil })
 	g.Go(func() error { a.watchFaults(gctx); return nil })
+	if !a.Config.Headquarters() {
+		g.Go(func() error { a.links.Run(gctx); return nil })
+	}
 	if a.Config.Authority.Dir != "" {
 		g.Go(func() error { a.issuer.WatchAuthority(gctx); return nil })
 	}

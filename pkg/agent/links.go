@@ -1,10 +1,15 @@
 package agent
 
 import (
+	"net"
 	"slices"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/stats"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/links"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -12,10 +17,41 @@ import (
 // countedTo returns the handler that counts the messages with an address.
 func (a *Agent) countedTo(addr string) stats.Handler {
 	return a.Counts.Links.Through(a.Config.Group, func() string {
-		r := a.Node.Roster()
-		if addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) {
+		if a.isMember(addr) {
 			return peers.LinkMember
 		}
 		return peers.LinkParent
 	})
+}
+
+// isMember reports whether a fabric address is that of a member of the group.
+func (a *Agent) isMember(addr string) bool {
+	r := a.Node.Roster()
+	return addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) ||
+		slices.ContainsFunc(a.Node.Catalog().Members(), func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr })
+}
+
+// buildLinks creates the part that counts what the link to the parent carries.
+func (a *Agent) buildLinks() error {
+	meter, err := links.OpenMeter(a.Store.Store, a.Logger)
+	if err != nil {
+		return err
+	}
+	if !a.Config.Headquarters() {
+		a.Peers.Dialer.Wrap = func(addr string, c net.Conn) net.Conn {
+			return meter.Count(c, func() bool { return a.isMember(addr) })
+		}
+	}
+	bits := func(l *rate.Limiter) int64 {
+		if bytes := l.Limit(); bytes != rate.Inf {
+			return 8 * int64(bytes)
+		}
+		return 0
+	}
+	a.links = &links.Site{
+		Config: a.Config, Node: a.member, Meter: meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
+		Backlog: &links.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store},
+		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
+	}
+	return a.Metrics.Register(a.links)
 }

@@ -62,6 +62,9 @@ func (a *Agent) build() error {
 	if err := a.buildActions(underway, promotions); err != nil {
 		return err
 	}
+	if err := a.buildLinks(); err != nil {
+		return err
+	}
 	a.buildKeeper()
 	a.setReleased()
 	return errors.Join(a.buildRollouts(promotions), a.buildAdmin(), a.buildReports())
@@ -206,6 +209,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
 		Dial: a.Peers.Conn, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
 		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry, Pins: a.pins,
+		Links:   a.links,
 		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
 		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}

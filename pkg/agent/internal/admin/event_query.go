@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -273,7 +274,7 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 		return nil
 	}
 	var g errgroup.Group
-	g.SetLimit(agentsAtOnce)
+	g.SetLimit(overview.AgentsAtOnce)
 	for _, t := range sources {
 		g.Go(func() error {
 			err := t.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.take(ev, keep) })

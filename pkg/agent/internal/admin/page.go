@@ -85,6 +85,11 @@ func (p Page) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error)
 	return p.Server.Deletions(ctx, &adminv1.DeletionsRequest{})
 }
 
+// Links answers the page of links.
+func (p Page) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
+	return p.Server.Links(ctx, req)
+}
+
 // Version implements web.Lists.
 func (p Page) Version(ctx context.Context) (*adminv1.VersionResponse, error) {
 	return p.Server.Version(ctx, &adminv1.VersionRequest{})

@@ -30,6 +30,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/links"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -77,6 +78,7 @@ type Parts struct {
 	Expiry    *expiry.Collector
 	History   *history.History
 	Issuer    *issuer.Issuer
+	Links     *links.Site
 	Overview  *overview.Overview
 	Pins      *pins.Pinner
 	Publisher *publish.Publisher

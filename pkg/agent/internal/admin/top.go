@@ -5,17 +5,16 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -24,13 +23,11 @@ import (
 )
 
 const (
-	// topTimeout bounds the question for the transfers of others; each tier has a little less time than the one above.
+	// topTimeout bounds a question to all agents below; each tier has a little less time than the one above.
 	topTimeout = 8 * time.Second
 	// topPerAgent and topTotal bound the transfers in an answer.
 	topPerAgent = 100
 	topTotal    = 2000
-	// agentsAtOnce bounds the agents that are asked at the same time.
-	agentsAtOnce = 16
 )
 
 // Top implements adminv1.AdminServiceServer. The root asks the members of its group, and the roots of the groups
@@ -122,59 +119,20 @@ func (p topScope) includesGroup(group string) bool {
 // gatherTop asks all agents on the route to a scope for their transfers. The answer lists those that did not answer.
 func (s *Server) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
 	p := s.Parts
-	ctx, cancel := context.WithTimeout(peers.OnBehalf(ctx, actor), timeoutBelow(ctx, topTimeout))
-	defer cancel()
-	var mu sync.Mutex
 	out := p.ownTransfers()
-	add := func(t *adminv1.TopResponse, err error, group, site string) {
-		mu.Lock()
-		defer mu.Unlock()
-		if err != nil {
-			out.Absent = append(out.Absent, &adminv1.Absent{Group: group, Site: site, Reason: words.CallError(err)})
-			return
-		}
+	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, topTimeout))
+	defer cancel()
+	answers, absent := overview.AskBelow(ctx, p.Overview, actor, func(h *treev1.SiteHealth) bool {
+		return h.GetRegistryType() != "none" && scope.includesMember(p.Config.Group, h.GetSite())
+	}, scope.includesGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
+		return c.Top(ctx, &adminv1.TopRequest{Here: group == p.Config.Group})
+	})
+	out.Absent = absent
+	for _, t := range answers {
 		out.Transfers, out.Absent = append(out.Transfers, t.GetTransfers()...), append(out.Absent, t.GetAbsent()...)
 		out.LeftOut += t.GetLeftOut()
 	}
-	var g errgroup.Group
-	g.SetLimit(agentsAtOnce)
-	for _, h := range p.Node.Health().Sites {
-		if h.GetGroup() != p.Config.Group || h.GetSite() == p.Config.Site || h.GetRegistryType() == "none" ||
-			!scope.includesMember(p.Config.Group, h.GetSite()) {
-			continue
-		}
-		g.Go(func() error {
-			client, err := p.Overview.Reach(ctx, h.GetSite())
-			var t *adminv1.TopResponse
-			if err == nil {
-				t, err = client.Top(ctx, &adminv1.TopRequest{Here: true})
-			}
-			add(t, err, p.Config.Group, h.GetSite())
-			return nil
-		})
-	}
-	asked := map[string]bool{}
-	for _, t := range p.Node.Tunnels() {
-		if !scope.includesGroup(t.Group) {
-			continue
-		}
-		asked[t.Group] = true
-		g.Go(func() error {
-			r, err := adminv1.NewAdminServiceClient(t.Conn).Top(ctx, &adminv1.TopRequest{})
-			add(r, err, t.Group, "")
-			return nil
-		})
-	}
-	_ = g.Wait() // each answer has its own error
-	for child := range p.Node.Catalog().Groups() {
-		if path := child.GetPath(); grouppath.Parent(path) == p.Config.Group && scope.includesGroup(path) &&
-			!asked[path] {
-			out.Absent = append(out.Absent, &adminv1.Absent{Group: path, Reason: "not attached here"})
-		}
-	}
 	limitTop(out, topTotal)
-	slices.SortFunc(out.Absent, func(x, y *adminv1.Absent) int {
-		return cmp.Or(cmp.Compare(x.GetGroup(), y.GetGroup()), cmp.Compare(x.GetSite(), y.GetSite()))
-	})
+	overview.SortAbsent(out.Absent)
 	return out
 }

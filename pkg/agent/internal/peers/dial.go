@@ -32,6 +32,8 @@ type dialer struct {
 	// proxy returns the proxy for a request. It may be nil.
 	proxy func(*http.Request) (*url.URL, error)
 	dial  func(ctx context.Context, network, addr string) (net.Conn, error)
+	// Wrap, if it is set before the first connection, replaces each connection to an address.
+	Wrap func(addr string, c net.Conn) net.Conn
 
 	mu     sync.Mutex
 	routes map[string]route // by address, as it was reached last
@@ -54,9 +56,17 @@ func newDialer(e *env.Env) *dialer {
 	return &dialer{proxy: e.OrReal().Proxy, dial: dial, routes: map[string]route{}}
 }
 
-// connect connects to the fabric address of an agent. The proxy gets the host name, since only the proxy may be able to
-// resolve it.
+// connect connects to the fabric address of an agent.
 func (d *dialer) connect(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := d.reach(ctx, addr)
+	if err != nil || d.Wrap == nil {
+		return conn, err
+	}
+	return d.Wrap(addr, conn), nil
+}
+
+// reach chooses the route to an address. The proxy gets the host name, since only the proxy may be able to resolve it.
+func (d *dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 	if d.proxy == nil {
 		return d.dial(ctx, "tcp", addr)
 	}

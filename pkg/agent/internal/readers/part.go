@@ -130,6 +130,29 @@ func (p part) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error)
 	return p.Page.Deletions(ctx)
 }
 
+// Links answers the page of links.
+func (p part) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
+	if group := req.GetGroup(); group != "" && !p.sees(group) {
+		return nil, p.allow(group)
+	}
+	r, err := p.Page.Links(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if r = p.links(r); len(r.GetLinks()) == 0 {
+		return r, p.allowAll()
+	}
+	return r, nil
+}
+
+// links returns the links of the person's groups.
+func (p part) links(r *adminv1.LinksResponse) *adminv1.LinksResponse {
+	r = proto.CloneOf(r)
+	r.Links = slices.DeleteFunc(r.GetLinks(), func(l *adminv1.Link) bool { return !p.sees(l.GetGroup()) })
+	r.Absent = slices.DeleteFunc(r.GetAbsent(), func(a *adminv1.Absent) bool { return !p.sees(a.GetGroup()) })
+	return r
+}
+
 // tree returns what the person sees of the tree.
 func (p part) tree(r *adminv1.TreeResponse) *adminv1.TreeResponse {
 	next := &adminv1.TreeResponse{AsOf: r.GetAsOf(), NoRoot: r.GetNoRoot(), CutOff: r.GetCutOff()}

@@ -29,6 +29,8 @@ func TestPart(t *testing.T) {
 			Groups: []*adminv1.TreeGroup{{Group: "hq", Root: "secret"}, {Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
 		"where": p.where(&adminv1.WhereResponse{Ref: "a:1", Unpublished: pushes, Unread: unread, Notes: []string{"secret"},
 			Sites: []*adminv1.SiteRef{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}, {Group: "hq", Site: "secret"}}}),
+		"links": p.links(&adminv1.LinksResponse{Links: []*adminv1.Link{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}},
+			Absent: []*adminv1.Absent{{Group: "hq", Site: "secret"}}}),
 		"rollouts": p.rollouts(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{rollout("r1", "hq/gd", "hq/gd/sz", "hq/hn"), rollout("secret", "hq/hn")},
 			Sites: []*adminv1.RolloutSite{{Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
 	} {
