@@ -53,6 +53,7 @@ type fake struct {
 	view   func(*adminv1.ViewRequest) (*adminv1.ViewResponse, error)
 	verify func(*adminv1.VerifyRequest, grpc.ServerStreamingServer[adminv1.VerifyResponse]) error
 	why    func(*adminv1.WhyRequest) (*adminv1.WhyResponse, error)
+	links  func(*adminv1.LinksRequest) *adminv1.LinksResponse
 	top    func() (*adminv1.TopResponse, error)
 	doctor func(*adminv1.DoctorRequest, grpc.ServerStreamingServer[adminv1.DoctorResponse]) error
 

@@ -67,7 +67,7 @@ func (a *app) commands() []commandGroup {
 		}},
 		{"Status Commands:", []*cobra.Command{
 			a.treeCommand(), a.whereCommand(), a.whyCommand(), a.describeCommand(), a.topCommand(),
-			a.imagesCommand(), a.eventsCommand(),
+			a.linksCommand(), a.imagesCommand(), a.eventsCommand(),
 		}},
 		{"Troubleshooting Commands:", []*cobra.Command{
 			a.doctorCommand(), a.verifyCommand(), a.diffCommand(), a.shadowCommand(), a.conflictsCommand(), a.deletionsCommand(),

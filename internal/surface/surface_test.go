@@ -45,6 +45,7 @@ var documents = map[string]any{
 	"harbor cutover":                    view.Cutover{},
 	"harbor import-rules":               view.ImportedRules{},
 	"images":                            view.Images{},
+	"links":                             view.Links{},
 	"login":                             view.Login{},
 	"member add":                        view.MemberAdded{},
 	"member lead":                       view.Lead{},

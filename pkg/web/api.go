@@ -115,6 +115,7 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{Id: r.PathValue("id")}, keep)
 		})
 	})
+	get("links", func(r *http.Request, f Fabric) (any, error) { return askLinks(r.Context(), f, r.FormValue("group")) })
 	get("images", images)
 	get("events", func(r *http.Request, f Fabric) (any, error) {
 		doc := EventList{SchemaVersion: view.SchemaVersion, Events: []view.Event{}}

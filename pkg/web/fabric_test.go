@@ -32,6 +32,8 @@ type fabric struct {
 	events    []*adminv1.EventsResponse
 	conflicts []*adminv1.ConflictInfo
 	deletions []*adminv1.DeletionInfo
+	links     *adminv1.LinksResponse
+	linkCalls int
 	fails     error // the error of all requests
 	asked     int   // number of watches of the tree
 	running   int   // number of running ones

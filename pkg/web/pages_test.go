@@ -22,7 +22,7 @@ var pictures = flag.String("web.pictures", "", "a folder for pictures of the pag
 // troubled is a fabric of 400 groups with all kinds of problems.
 func troubled() *fabric {
 	f := wideFabric(400)
-	f.rollouts = append(f.rollouts, aRollout())
+	f.rollouts, f.links = append(f.rollouts, aRollout()), someLinks()
 	waiting := aRollout()
 	waiting.Id, waiting.Phase, waiting.Wave, waiting.Reason = "waits", "awaiting-approval", 2, "wave rest waits for an approval"
 	waiting.Waves[1].Phase, waiting.Waves[2].Phase = "succeeded", "awaiting-approval"
@@ -104,6 +104,8 @@ func everyPage(t *testing.T, b *browser.Browser) {
 			{"rollouts", "/rollouts", `document.querySelectorAll('.item').length === 2`},
 			{"rollout", "/rollout/k3x9q2mzpa", `document.querySelector('.clock')`},
 			{"waits", "/rollout/waits", `document.querySelector('.command')`},
+			{"links", "/links", `document.querySelectorAll('tbody tr').length === 5 && document.querySelector('main').innerText.includes(document.documentElement.lang === 'en' ? 'too old' : '版本过旧')`},
+			{"link", "/link/hq/gd", `document.querySelectorAll('.plot rect').length === 96 && document.querySelector('.plot .limit').getAttribute('d').includes('M')`},
 			{"conflicts", "/conflicts", `document.querySelectorAll('.item').length === 2`},
 			{"events", "/events", `document.querySelector('main').innerText.includes('<script>alert(1)</script>')`},
 		} {

@@ -81,6 +81,8 @@ func sourceOf(name string, fabric Fabric) source {
 			return nil
 		}
 		return whySource(fabric, site, ref)
+	case kind == "links":
+		return linkSource(fabric, of)
 	case kind == "conflicts" && !named:
 		return conflictSource(fabric)
 	case kind == "events" && !named:

@@ -11,6 +11,7 @@ import { refPage } from "./pages-ref.js";
 import { whyPage } from "./pages-why.js";
 import { rolloutPage, rolloutsPage } from "./pages-rollouts.js";
 import { conflictsPage, eventsPage, imagesPage } from "./pages-lists.js";
+import { linkPage, linksPage } from "./pages-links.js";
 import { link } from "./parts.js";
 import { unpublishedNote } from "./unpublished.js";
 
@@ -40,6 +41,7 @@ const routes = [
   [/^\/images$/, () => imagesPage(live), "images"], [/^\/ref\/(.+)$/, (r) => refPage(live, r, go), "images"],
   [/^\/why\/([^/]+)\/(.+)$/, (site, ref) => whyPage(live, site, ref), "images"],
   [/^\/rollouts$/, () => rolloutsPage(live), "rollouts"], [/^\/rollout\/(.+)$/, (id) => rolloutPage(live, id), "rollouts"],
+  [/^\/links$/, () => linksPage(live), "links"], [/^\/link\/(.+)$/, (group) => linkPage(live, group), "links"],
   [/^\/conflicts$/, () => conflictsPage(live), "conflicts"], [/^\/events$/, () => eventsPage(live, () => me), "events"],
 ];
 
@@ -94,7 +96,7 @@ function bar() {
   const status = !live.heard ? t("connecting") : on ? t("live") : t("stale", span(age));
   swap(top,
     h("a", { class: "brand", href: "#/", "data-key": "brand" }, "fanout"),
-    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("conflicts", "/conflicts"), tab("events", "/events")),
+    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("events", "/events")),
     h("div", { class: "corner" },
       h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
       login ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,

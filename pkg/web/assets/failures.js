@@ -168,6 +168,8 @@ export const failures = [
   ["'fanoutctl images --local' shows what site %s has", "运行 fanoutctl images --local 可查看站点 {0} 的内容"],
   ["group %s is not headquarters; %s at an agent of %s", "组 {0} 不是总部；请在 {2} 的代理上操作：{1}"],
   ["%s is not attached here", "{0} 没有连接到这里"],
+  ["not attached here", "没有连接到这里"],
+  ["its agent is too old; upgrade it", "其代理版本过旧，请升级"],
   ["%s sent no answer of its own", "{0} 没有给出自己的答复"],
   ["the response was empty", "应答为空"],
   // people who may not do something

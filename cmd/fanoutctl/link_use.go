@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// linksEvery is the time between two questions for links. Each one crosses the links that it is about.
+const linksEvery = 30 * time.Second
+
+func (a *app) linksCommand() *cobra.Command {
+	var watch bool
+	cmd := &cobra.Command{
+		Use:   "links [GROUP]",
+		Short: "Show the rate, budget, backlog and bytes of each link",
+		Long: `Show the link of each group to its parent. With GROUP, show that group's link in detail, and the
+links below it.
+
+RATE is what arrives now, and BUDGET what may arrive: the lower of the budget and limits.download.
+"closed" lets no content pass. NEXT is the next change of that limit. BACKLOG is the content that
+the group lacks, and NOTE splits it by class. ETA follows the schedule of the budget. TODAY and
+MONTH count both directions, in the time zone of the budget.
+
+The agents are asked now. A group that doesn't answer is listed with its budget and the reason.`,
+		Example: `  fanoutctl links
+  fanoutctl links hq/guangdong
+  fanoutctl links -o json | jq '.links[] | {group, bytesMonth}'`,
+		Args:              args(0, 1, "at most one GROUP"),
+		ValidArgsFunction: a.completeGroups,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &adminv1.LinksRequest{}
+			if len(args) > 0 {
+				req.Group, req.Day = args[0], true
+			}
+			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
+				for {
+					r, err := client.Call(ctx, c.Links, req)
+					if err != nil {
+						return err
+					}
+					if err := show(view.LinksOf(r)); err != nil || !watch {
+						return err
+					}
+					if err := wait.For(ctx, linksEvery); err != nil {
+						return err
+					}
+				}
+			})
+		},
+	}
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "update the output every 30 seconds")
+	return cmd
+}

@@ -1,0 +1,284 @@
+package view
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/budget"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// Links is the document of `links`.
+type Links struct {
+	SchemaVersion int         `json:"schemaVersion"`
+	AsOf          *time.Time  `json:"asOf,omitempty"`
+	Links         []groupLink `json:"links"`
+	Absent        []Absent    `json:"absent"`
+}
+
+// groupLink is the link from a group's parent to the group. Headquarters has one without a parent.
+type groupLink struct {
+	Group      string        `json:"group"`
+	Parent     string        `json:"parent"`
+	Carrier    string        `json:"carrier"`
+	Rate       int64         `json:"bitsPerSecond"`
+	Capacity   int64         `json:"capacityBitsPerSecond"`
+	Budget     *linkBudget   `json:"budget"`
+	Children   *linkBudget   `json:"children"`
+	Backlog    []linkBacklog `json:"backlog"`
+	BytesToday int64         `json:"bytesToday"`
+	BytesMonth int64         `json:"bytesMonth"`
+	Timezone   string        `json:"timezone"`
+	Day        []linkSample  `json:"day,omitempty"`
+	Unknown    string        `json:"unknown"`
+}
+
+// linkBudget is a limit and its next change. A nil rate means no limit.
+type linkBudget struct {
+	Name          string        `json:"name"`
+	Rate          *int64        `json:"bitsPerSecond"`
+	Next          *linkChange   `json:"next"`
+	Override      *linkOverride `json:"override"`
+	UrgentExceeds bool          `json:"urgentExceeds"`
+	Configured    int64         `json:"configuredBitsPerSecond"`
+}
+
+type linkChange struct {
+	At   *time.Time `json:"at"`
+	Rate *int64     `json:"bitsPerSecond"`
+}
+
+type linkOverride struct {
+	Until  *time.Time `json:"until"`
+	By     string     `json:"by"`
+	Reason string     `json:"reason"`
+}
+
+type linkBacklog struct {
+	Class  string     `json:"class"`
+	Refs   uint64     `json:"refs"`
+	Bytes  int64      `json:"bytes"`
+	DoneAt *time.Time `json:"doneAt"`
+}
+
+type linkSample struct {
+	Start  *time.Time `json:"start"`
+	Bytes  int64      `json:"bytes"`
+	Budget *int64     `json:"budgetBitsPerSecond"`
+}
+
+// LinksOf converts a response.
+func LinksOf(r *adminv1.LinksResponse) Links {
+	d := Links{SchemaVersion: SchemaVersion, AsOf: moment(r.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
+	for _, x := range r.GetLinks() {
+		l := groupLink{
+			Group: x.GetGroup(), Parent: x.GetParent(), Carrier: x.GetCarrier(), Rate: x.GetRate(), Capacity: x.GetCapacity(),
+			Budget: linkBudgetOf(x.GetBudget()), Children: linkBudgetOf(x.GetChildren()), Backlog: []linkBacklog{},
+			BytesToday: x.GetBytesToday(), BytesMonth: x.GetBytesMonth(), Timezone: x.GetTimezone(), Unknown: x.GetUnknown(),
+		}
+		for _, c := range x.GetBacklog() {
+			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
+			l.Backlog = append(l.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), moment(c.GetDoneAt())})
+		}
+		for _, s := range x.GetDay() {
+			l.Day = append(l.Day, linkSample{moment(s.GetStart()), s.GetBytes(), linkLimit(s.GetBudget())})
+		}
+		d.Links = append(d.Links, l)
+	}
+	for _, a := range r.GetAbsent() {
+		d.Absent = append(d.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
+	}
+	return d
+}
+
+func linkLimit(rate int64) *int64 {
+	if rate < 0 {
+		return nil
+	}
+	return &rate
+}
+
+func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
+	if x == nil {
+		return nil
+	}
+	b := &linkBudget{Name: x.GetName(), Rate: linkLimit(x.GetRate()), UrgentExceeds: x.GetUrgentExceeds(), Configured: x.GetConfigured()}
+	if x.GetNextChange() != nil {
+		b.Next = &linkChange{moment(x.GetNextChange()), linkLimit(x.GetNextRate())}
+	}
+	if o := x.GetOverride(); o != nil {
+		b.Override = &linkOverride{moment(o.GetUntil()), o.GetBy(), o.GetReason()}
+	}
+	return b
+}
+
+// Text returns a row for each link. A link with the samples of its last day is described in detail instead.
+func (d Links) Text(s Style) string {
+	var parts, notes []string
+	var rows [][]cell
+	for _, l := range d.Links {
+		if len(l.Day) > 0 {
+			parts = append(parts, l.details(s, d.AsOf))
+			continue
+		}
+		if l.Parent != "" {
+			rows = append(rows, l.row(d.AsOf))
+		}
+		if b := l.Children; b != nil {
+			notes = append(notes, fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.sentence(d.AsOf)))
+		}
+	}
+	if len(rows) > 0 {
+		head, rows, _ := withoutEmpty([]string{"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "NOTE"}, rows)
+		parts = append(parts, table(s, head, rows))
+	}
+	for _, a := range d.Absent {
+		if !slices.ContainsFunc(d.Links, func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }) {
+			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
+				s.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
+		}
+	}
+	if len(parts) == 0 {
+		parts = append(parts, "No links: there are no groups below this one.\n")
+	}
+	if len(notes) > 0 {
+		parts = append(parts, strings.Join(notes, ""))
+	}
+	return strings.Join(parts, "\n")
+}
+
+func (l groupLink) row(now *time.Time) []cell {
+	limit, next := cell{text: "unlimited", color: dim}, ""
+	if b := l.Budget; b != nil {
+		limit, next = plain(limitText(b.Rate)), b.Next.text(now)
+		if b.Override != nil {
+			limit = cell{text: limit.text + " (override)", color: yellow}
+		}
+	}
+	if l.Unknown != "" {
+		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {text: l.Unknown, color: red}}
+	}
+	var left int64
+	var done string
+	var classes []string
+	for _, c := range l.Backlog {
+		left, done = left+c.Bytes, c.eta(now)
+		classes = append(classes, c.Class+" "+Bytes(c.Bytes))
+	}
+	return []cell{
+		plain(l.Group), number(bitsText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
+		number(Bytes(l.BytesToday)), number(Bytes(l.BytesMonth)), plain(strings.Join(classes, ", ")),
+	}
+}
+
+func (l groupLink) details(s Style, now *time.Time) string {
+	var b strings.Builder
+	line := func(name, format string, args ...any) {
+		fmt.Fprintf(&b, "%s%s\n", pad(name, 12), Clean(fmt.Sprintf(format, args...)))
+	}
+	line("Link:", "%s → %s", l.Parent, l.Group)
+	if l.Unknown != "" {
+		line("Incomplete:", "%s", l.Unknown)
+	}
+	line("Carrier:", "%s", cmp.Or(l.Carrier, "none"))
+	line("Rate:", "%s", bitsText(l.Rate))
+	if l.Capacity > 0 {
+		line("Capacity:", "%s, when it was last full", bitsText(l.Capacity))
+	}
+	line("Budget:", "%s", l.Budget.sentence(now))
+	if x := l.Budget; x != nil {
+		if o := x.Override; o != nil {
+			line("", "%s", strings.TrimSuffix(fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason), ": "))
+		}
+		if x.Configured > 0 {
+			line("", "limits.download is %s", bitsText(x.Configured))
+		}
+		if x.UrgentExceeds {
+			line("", "urgent content may exceed the budget")
+		}
+	}
+	if l.Children != nil {
+		line("Children:", "%s", l.Children.sentence(now))
+	}
+	line("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
+	line("Last day:", "%s", l.lastDay())
+	var rows [][]cell
+	for _, c := range l.Backlog {
+		rows = append(rows, []cell{plain(c.Class), number(count(c.Refs)), number(Bytes(c.Bytes)), number(c.eta(now))})
+	}
+	if len(rows) > 0 {
+		b.WriteString("\n" + table(s, []string{"CLASS", "REFS", "BYTES LEFT", "ETA"}, rows))
+	} else if l.Unknown == "" {
+		line("Backlog:", "none")
+	}
+	return b.String()
+}
+
+// lastDay returns a bar for the bytes that arrived in each hour, oldest first, and their sum.
+func (l groupLink) lastDay() string {
+	var hours []int64
+	var total int64
+	for quarters := range slices.Chunk(l.Day, 4) {
+		before := total
+		for _, q := range quarters {
+			total += max(q.Bytes, 0)
+		}
+		hours = append(hours, total-before)
+	}
+	levels, bars := []rune("▁▂▃▄▅▆▇█"), ""
+	for _, n := range hours {
+		bars += string(levels[n*int64(len(levels)-1)/max(slices.Max(hours), 1)])
+	}
+	return bars + " " + Bytes(total) + " received"
+}
+
+// sentence describes a limit with its name and its next change. b may be nil.
+func (b *linkBudget) sentence(now *time.Time) string {
+	if b == nil {
+		return limitText(nil)
+	}
+	text := limitText(b.Rate)
+	if b.Name != "" {
+		text += " (" + Clean(b.Name) + ")"
+	}
+	if b.Next != nil {
+		text += ", then " + b.Next.text(now)
+	}
+	return text
+}
+
+func (c *linkChange) text(now *time.Time) string {
+	if c == nil || c.At == nil || now == nil {
+		return ""
+	}
+	return limitText(c.Rate) + " in " + span(c.At.Sub(*now))
+}
+
+func (c linkBacklog) eta(now *time.Time) string {
+	if c.DoneAt == nil || now == nil {
+		return "unknown"
+	}
+	return span(c.DoneAt.Sub(*now))
+}
+
+func limitText(rate *int64) string {
+	switch {
+	case rate == nil:
+		return "unlimited"
+	case *rate == 0:
+		return "closed"
+	}
+	return budget.FormatRate(*rate)
+}
+
+// bitsText formats a rate that was measured, with three digits.
+func bitsText(rate int64) string {
+	unit := int64(1)
+	for rate/unit >= 1000 {
+		unit *= 10
+	}
+	return budget.FormatRate((rate + unit/2) / unit * unit)
+}

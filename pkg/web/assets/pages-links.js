@@ -1,0 +1,135 @@
+// The pages for all links, and for one link.
+
+import { h, swap } from "./dom.js";
+import { bytes, count, span, stamp, timeOfDay } from "./format.js";
+import { bitRate, limitName, plot, plotTable } from "./link-plot.js";
+import { facts, link, loading, section, table } from "./parts.js";
+import { said } from "./sentences.js";
+import { t } from "./words.js";
+
+/**
+ * @typedef {import("./live.js").Live} Live
+ * @typedef {{name: string, bitsPerSecond: number | null, next: {at: string, bitsPerSecond: number | null} | null,
+ *   override: {until: string, by: string, reason: string} | null, urgentExceeds: boolean, configuredBitsPerSecond: number}} Budget
+ * @typedef {{class: string, refs: number, bytes: number, doneAt: string | null}} Backlog
+ * @typedef {{group: string, parent: string, carrier: string, bitsPerSecond: number, capacityBitsPerSecond: number,
+ *   budget: Budget | null, children: Budget | null, backlog: Backlog[], bytesToday: number, bytesMonth: number,
+ *   timezone: string, day?: import("./link-plot.js").Sample[], unknown: string}} Link
+ * @typedef {{asOf: string, absent: {group: string, site: string, reason: string}[], links: Link[]}} Links
+ */
+
+/** @type {Record<string, string>} */
+const classWords = { urgent: "links.urgent", rollout: "links.rollout", push: "links.push", backlog: "links.old" };
+
+/** @param {Backlog} c */
+const className = (c) => t(classWords[c.class] ?? c.class);
+
+/**
+ * linksOf returns the document of a feed, or undefined before it has arrived.
+ * @param {Live} live
+ * @param {string} feed
+ * @returns {Links | undefined}
+ */
+function linksOf(live, feed) {
+  /** @type {Map<string, any> | undefined} */
+  const parts = live.get(feed);
+  if (!parts?.has("links")) return undefined;
+  /** @type {Link[]} */
+  const links = [...parts].filter(([key]) => key.startsWith("l/")).map(([, l]) => l);
+  const order = (/** @type {Link} */ l) => l.group.replaceAll("/", " "); // children follow their parent
+  return { ...parts.get("links"), links: links.sort((a, b) => (order(a) < order(b) ? -1 : 1)) };
+}
+
+/** @param {...(string | null | undefined | false)} lines */
+const below = (...lines) => lines.filter(Boolean).map((x) => h("div", { class: "quiet" }, x));
+
+/** @param {Budget | null} b */
+const budget = (b) => [
+  limitName(b ? b.bitsPerSecond : null), b?.override ? h("span", { class: "tag" }, t("links.override")) : null,
+  below(b?.next && t("links.next", limitName(b.next.bitsPerSecond), timeOfDay(b.next.at)))];
+
+/**
+ * @param {Backlog} c
+ * @param {Links} doc
+ */
+const eta = (c, doc) => (c.doneAt ? t("eta", span((Date.parse(c.doneAt) - Date.parse(doc.asOf)) / 1000)) : t("state.unknown"));
+
+/**
+ * head returns the heading of a page, and what is missing from its document.
+ * @param {string} title
+ * @param {Links | undefined} doc
+ * @param {{message: string} | undefined} error
+ */
+const head = (title, doc, error) => [
+  h("div", { class: "headline" }, h("h1", {}, title), doc ? h("p", { class: "sum" }, t("links.asof", timeOfDay(doc.asOf))) : null),
+  error ? h("p", { class: "callout" }, said(error.message)) : doc ? null : loading(),
+  doc?.absent.filter((a) => !doc.links.some((l) => l.group === a.group && l.unknown))
+    .map((a) => h("p", { class: "callout" }, t("links.absent", a.site || a.group, said(a.reason))))];
+
+/**
+ * @param {Link[]} links
+ * @param {Links} doc
+ */
+const linkTable = (links, doc) => table(
+  [t("group"), t("site.rate"), t("links.budget"), t("links.backlog"), t("site.eta"), t("links.today"), t("links.month")],
+  links.map((l) => {
+    const name = link("/link/" + l.group, l.group), last = l.backlog.at(-1);
+    if (l.unknown) return [[name, h("div", { class: "bad" }, said(l.unknown))], "–", budget(l.budget), "–", "–", "–", "–"];
+    return [name, bitRate(l.bitsPerSecond), budget(l.budget),
+      last ? [bytes(l.backlog.reduce((n, c) => n + c.bytes, 0)), below(...l.backlog.map((c) => className(c) + " " + bytes(c.bytes)))] : "–",
+      last ? eta(last, doc) : "–", bytes(l.bytesToday), bytes(l.bytesMonth)];
+  }));
+
+/** @param {Live} live */
+export function linksPage(live) {
+  const el = h("div", { class: "page links" });
+  return {
+    feeds: ["tree", "links"], title: () => t("nav.links"), el,
+    update() {
+      const doc = linksOf(live, "links"), links = doc?.links.filter((l) => l.parent) ?? [], totals = doc?.links.filter((l) => l.children) ?? [];
+      swap(el, head(t("nav.links"), doc, live.error("links")),
+        doc && (links.length > 0 ? linkTable(links, doc) : h("p", { class: "calm-note" }, t("links.none"))),
+        totals.length > 0 ? section(t("links.children"), table([t("group"), t("links.budget")], totals.map((l) => [l.group, budget(l.children)]))) : null);
+    },
+  };
+}
+
+/** @param {Link} l */
+function linkFacts(l) {
+  const b = l.budget, known = (/** @type {unknown} */ value) => (l.parent && !l.unknown ? value : null);
+  return facts([
+    [t("group.parent"), l.parent ? link("/group/" + l.parent, l.parent) : t("group.hq")],
+    [t("group.carrier"), l.carrier ? link("/site/" + l.carrier, l.carrier) : null],
+    [t("site.rate"), known([bitRate(l.bitsPerSecond), below(l.capacityBitsPerSecond > 0 && t("links.capacity", bitRate(l.capacityBitsPerSecond)))])],
+    [t("links.budget"), l.parent && [budget(b), b && below(b.name && t("links.name", b.name), b.urgentExceeds && t("links.exceeds"),
+      b.configuredBitsPerSecond > 0 && "limits.download: " + bitRate(b.configuredBitsPerSecond))]],
+    [t("links.override"), b?.override && [t("links.until", stamp(b.override.until), b.override.by), below(b.override.reason)]],
+    [t("links.children"), l.children && budget(l.children)],
+    [t("links.today"), known([bytes(l.bytesToday), below(l.timezone)])], [t("links.month"), known(bytes(l.bytesMonth))],
+  ]);
+}
+
+/**
+ * @param {Live} live
+ * @param {string} group
+ */
+export function linkPage(live, group) {
+  const feed = "links:" + group, top = h("div"), summary = h("summary"), figures = h("div"), rest = h("div");
+  const details = h("details", {}, summary, figures); // it stays open when its content changes
+  return {
+    feeds: ["tree", feed], title: () => t("links.title", group), el: h("div", { class: "page links" }, top, details, rest),
+    update() {
+      const doc = linksOf(live, feed), l = doc?.links.find((x) => x.group === group), asOf = Date.parse(doc?.asOf ?? "");
+      const others = doc?.links.filter((x) => x !== l && x.parent) ?? [];
+      swap(top, head(t("links.title", group), doc, live.error(feed)),
+        l?.unknown ? h("p", { class: "callout" }, t("why.away", said(l.unknown))) : null, l && linkFacts(l),
+        l?.day && section(t("links.day"), plot(l.day, asOf)));
+      details.hidden = !l?.day;
+      summary.textContent = t("links.figures");
+      swap(figures, l?.day && plotTable(l.day, asOf));
+      swap(rest, doc && l?.backlog.length ? section(t("links.backlog"), table([t("links.class"), t("site.refs"), t("site.bytes"), t("site.eta")],
+        l.backlog.map((c) => [className(c), count(c.refs), bytes(c.bytes), eta(c, doc)]))) : null,
+      doc && others.length > 0 ? section(t("group.children"), linkTable(others, doc)) : null);
+    },
+  };
+}
