@@ -31,7 +31,7 @@ test-race: ## run the tests of agents in memory under the race detector
 	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
 
 # The tests that -short leaves out or shortens, and their packages. internal/archtest compares this with the tests.
-LONG_TESTS = TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
+LONG_TESTS = TestBudget_Week TestBudget_Total TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
 	TestLargeLayerThroughThreeTiers TestWebPage TestPackages TestGoInstall \
 	TestPages TestPage_Readers TestAudit \
 	TestTwoMastersAnyOneDown TestLaterPushWins TestPushesAtOnce TestNoPushIsLostBetweenTwoMasters TestPublishDuringADelivery \

@@ -64,6 +64,7 @@ func (a *app) commands() []commandGroup {
 		{"Release Commands:", []*cobra.Command{
 			a.publishCommand(), a.unpublishCommand(), a.undoCommand(),
 			a.promoteCommand(), a.releaseCommand(), a.rolloutCommand(), a.planCommand(), a.policyCommand(), a.freezeCommand(), a.thawCommand(),
+			a.budgetCommand(),
 		}},
 		{"Status Commands:", []*cobra.Command{
 			a.treeCommand(), a.whereCommand(), a.whyCommand(), a.describeCommand(), a.topCommand(),

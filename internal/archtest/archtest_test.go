@@ -49,6 +49,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/links":     15,
 	"pkg/agent/internal/expiry":    16,
 	"pkg/agent/internal/promotion": 19,
+	"pkg/agent/internal/budgets":   13,
 	"pkg/agent/internal/admin":     20,
 	"pkg/agent/internal/readers":   21,
 	"pkg/agent/internal/pins":      19,

@@ -140,6 +140,60 @@ func (s Schedule) edge(t time.Time) time.Time {
 // Finish returns when some bytes have crossed the link, if it begins at t and carries at most capacity. It returns
 // false if that takes more than a year, or depends on a capacity that is not known, which is 0.
 func (s Schedule) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
+	return Series{s}.Finish(t, bytes, capacity)
+}
+
+// Series is the schedules of links that content crosses one after the other. The lowest rate counts.
+type Series []Schedule
+
+// At returns the rate at a time.
+func (s Series) At(t time.Time) int64 {
+	rate := Unlimited
+	for _, one := range s {
+		rate = Lower(rate, one.At(t))
+	}
+	return rate
+}
+
+// Next is like Schedule.Next.
+func (s Series) Next(t time.Time) time.Time {
+	for rate, end := s.At(t), t.Add(longestWait); t.Before(end); {
+		next := end
+		for _, one := range s {
+			if n := one.Next(t); !n.IsZero() && n.Before(next) {
+				next = n
+			}
+		}
+		if t = next; s.At(t) != rate {
+			return t
+		}
+	}
+	return time.Time{}
+}
+
+// longestWait is the time within which a rate changes, if it ever does: an override, and two weeks.
+const longestWait = catalog.MaxRateOverride + 15*24*time.Hour
+
+// Stopped returns for how long the rate is 0 between two times. It looks back a year at most.
+func (s Series) Stopped(from, to time.Time) (sum time.Duration) {
+	if year := to.AddDate(-1, 0, 0); from.Before(year) {
+		from = year
+	}
+	for from.Before(to) {
+		next := s.Next(from)
+		if next.IsZero() || next.After(to) {
+			next = to
+		}
+		if s.At(from) == 0 {
+			sum += next.Sub(from)
+		}
+		from = next
+	}
+	return sum
+}
+
+// Finish is like Schedule.Finish.
+func (s Series) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
 	if capacity <= 0 {
 		capacity = Unlimited
 	}

@@ -95,3 +95,24 @@ func TestFor(t *testing.T) {
 		t.Errorf("got %v, %v and %v", a, b, c)
 	}
 }
+
+// TestSeries: content passes only while all links let it.
+func TestSeries(t *testing.T) {
+	stop := func(from, to uint32) budget.Schedule {
+		return budget.Schedule{Periods: []*catalogv1.RatePeriod{{Days: 127, From: from * 60, To: to * 60}}}
+	}
+	at := func(hour int) time.Time { return time.Date(2026, 3, 2, hour, 0, 0, 0, time.UTC) }
+	s := budget.Series{stop(8, 12), stop(11, 19)}
+	if got := s.Next(at(9)); !got.Equal(at(19)) {
+		t.Errorf("the stop ends at %v", got)
+	}
+	if got := s.Stopped(at(0), at(24+10)); got != 13*time.Hour {
+		t.Errorf("it is stopped for %v", got)
+	}
+	if got, ok := s.Finish(at(7), 2*3600, 8); !ok || !got.Equal(at(20)) {
+		t.Errorf("two hours of content arrive at %v", got)
+	}
+	if got := (budget.Series{stop(8, 20), stop(20, 8)}).Next(at(9)); !got.IsZero() {
+		t.Errorf("a stop without a gap ends at %v", got)
+	}
+}

@@ -33,6 +33,8 @@ var documents = map[string]any{
 	"config contexts":                   view.Contexts{},
 	"conflicts":                         view.Conflicts{},
 	"deletions":                         view.Deletions{},
+	"budget":                            view.Budgets{},
+	"budget override":                   view.BudgetOverride{},
 	"deletions allow and restore":       view.Settled{},
 	"describe":                          view.Describe{},
 	"diff":                              view.Diff{},

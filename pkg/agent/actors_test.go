@@ -332,6 +332,15 @@ func (f *actors) actsOnGroups() []act {
 			_, err := c.SetPlan(ctx, &adminv1.SetPlanRequest{File: []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec: {waves: [{name: all, groups: ['**']}]}\n")})
 			return err
 		}},
+		{method: "SetBudgets", event: "BudgetsSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.SetBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{{Name: "b"}}})
+			return err
+		}},
+		{method: "OverrideRate", event: "GroupRateOverridden", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.OverrideRate(ctx, &adminv1.OverrideRateRequest{Group: "hq/gd",
+				Override: &catalogv1.RateOverride{Rate: -1, Until: timestamppb.New(time.Now().Add(time.Hour))}})
+			return cmp.Or(err, named([]*joined{f.gd}, "RateOverridden", "by alice"))
+		}},
 		{method: "SetPolicies", event: "PoliciesSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{})
 			return err

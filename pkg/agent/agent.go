@@ -25,6 +25,7 @@ import (
 	"github.com/fanout-io/fanout/internal/textfile"
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
@@ -150,6 +151,7 @@ type Agent struct {
 	missing          *upkeep.Missing
 	webhooks         *upkeep.Webhooks
 	rollouts         *rollout.Runner
+	throttle         *budgets.Throttle
 	issuer           *issuer.Service
 	links            *links.Site
 	health           *report.Health
@@ -259,6 +261,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	g, gctx := errgroup.WithContext(ctx)
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
+	a.throttle.Hold()
+	g.Go(func() error { a.throttle.Run(gctx); return nil })
 	a.serve(serving, g, listeners)
 	if a.Embedded != nil {
 		g.Go(func() error { return a.Embedded.Run(gctx) })

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
@@ -88,6 +89,9 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	}
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
 	a.transfer, err = server.Transfer(transfer.ServerConfig{Upload: a.upload, Logger: a.Logger, Registerer: a.Metrics})
+	a.throttle = &budgets.Throttle{
+		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report, Logger: a.Logger,
+	}
 	return err
 }
 
@@ -213,6 +217,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
 		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}
+	a.admin.Budgets = &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
 	itself := &admin.Server{Parts: a.admin, Local: true}
 	a.issuer = &issuer.Service{Issuer: authority, Groups: itself}
 	page := webpage.Config{Fabric: admin.Page{Server: itself}, Logger: a.Logger, Registerer: a.Metrics}
@@ -231,11 +236,12 @@ func (a *Agent) buildReports() error {
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
 		Comparing: a.sweeper.Comparing, Faults: a.faults.All, RenewalProblem: a.issuer.Problem, Purges: a.purger.Report,
+		Sending: a.throttle.Sending,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,
 		Checks: a.Checks, Spool: a.Store.Spool(), Existing: a.history.Existing.Images.Load, Spans: a.Tracer.Counts,
-		Lag:          a.overview.Lag,
+		Lag:          a.overview.Overdue,
 		Certificates: map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert},
 	}
 	return measures.Register(a.Metrics, a.Counts)

@@ -2,6 +2,8 @@ package plan_test
 
 import (
 	"fmt"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -47,4 +49,16 @@ func FuzzParseBudgets(f *testing.F) {
 			}
 		}
 	})
+}
+
+// TestPage_Budgets: the example in the documentation is valid and causes no warnings.
+func TestPage_Budgets(t *testing.T) {
+	page, err := os.ReadFile("../../docs/links.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := regexp.MustCompile("apiVersion: fanout/v1\nkind: Budget\n[^`]*").Find(page)
+	if _, warnings, err := plan.ParseBudgets("links.md", file, time.LoadLocation, budget.ParseRate); err != nil || warnings != nil {
+		t.Errorf("%v, warnings %v", err, warnings)
+	}
 }

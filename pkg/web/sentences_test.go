@@ -17,7 +17,7 @@ import (
 
 // spoken are the sources of sentences that reach the page.
 var spoken = []string{
-	"agent/internal/overview/purge.go",
+	"agent/internal/overview/purge.go", "agent/internal/budgets/route.go",
 	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",

@@ -81,6 +81,7 @@ const zh = {
   "held-by-wave": ["内容已就位，标签等待分批发布轮到它的波次", "用 fanoutctl rollout show 查看该分批发布在等什么"],
   "held-for-promotion": ["内容已就位，标签等待发布，或已被回退", "在总部运行 fanoutctl why 查看是哪一种；若未被回退，用 fanoutctl promote 发布"],
   "rolled-back": ["最新的镜像已被回退，或未通过检查或批准", "推送修复后的镜像，再发布它"],
+  "budget": ["带宽预算暂停了内容传输", "等到下一个时段，或运行 fanoutctl budget override"],
   "frozen": ["该组已冻结，冻结期间标签保持不变", "等到期满，或运行 fanoutctl thaw"],
   "under-rollout": ["有分批发布正在变更该引用", "等它结束，或中止它"],
   "deletion-waits": ["此处的删除等待人工裁定", "fanoutctl deletions allow 或 restore"],

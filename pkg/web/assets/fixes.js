@@ -120,6 +120,8 @@ export const fixes = [
   ["push a fixed image and promote that", "推送修复后的镜像，再发布它"],
   ["%s, or run fanoutctl rollout rollback %s", "{0}，或运行 fanoutctl rollout rollback {1}"],
   ["wait for the end of the rollout", "等待该分批发布结束"],
+  ["to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", "要临时调整，请运行 fanoutctl budget override {0} --rate RATE --for 2h"],
+  ["change the budget at headquarters, with fanoutctl budget apply", "请在总部用 fanoutctl budget apply 修改带宽预算"],
   ["to end the freeze sooner, run fanoutctl thaw %s at an agent of %s or above it", "要提前解冻，请在 {1} 或其上级的代理上运行 fanoutctl thaw {0}"],
   ["to take it back there, too, run fanoutctl rollout rollback %s --frozen", "要在那里也收回它，请运行 fanoutctl rollout rollback {0} --frozen"],
 ];

@@ -4,10 +4,14 @@ import (
 	"context"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
 // What calls need of the root.
@@ -52,6 +56,27 @@ func atHeadquarters[Req, Res any](
 		return nil, err
 	}
 	return atRoot(ctx, s, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+}
+
+// atGroupBelow passes a request on to a group below. what is the request in words, before the name of the group. The
+// root calls done with the answer.
+func atGroupBelow[Req, Res any](
+	ctx context.Context, s *Server, actor, what, group string, req *Req,
+	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error), done func(*Res),
+) (*Res, error) {
+	own := s.Parts.Config.Group
+	if !grouppath.Below(group, own) {
+		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
+			"group or of one above it", own, what, group)
+	}
+	return atRoot(ctx, s, actor, askRoot, req, call, func(ctx context.Context) (*Res, error) {
+		if len(s.Parts.Node.Subtree(group)) == 0 {
+			return nil, s.Parts.Overview.UnknownGroup(s.Parts.Node.Health(), group)
+		}
+		resp, err := rollout.CallBelow(ctx, s.Parts.Node, own, group, actor, req, call)
+		done(resp)
+		return resp, err
+	})
 }
 
 // streamAtRoot is atRoot for calls with a stream of answers.

@@ -7,15 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -67,20 +63,12 @@ func (s *Server) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (
 func (s *Server) setFreezeBelow(
 	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
 ) (*adminv1.SetFreezeResponse, error) {
-	if own := s.Parts.Config.Group; !grouppath.Below(req.GetGroup(), own) {
-		what := "freeze"
-		if req.GetThaw() {
-			what = "thaw"
-		}
-		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
-			"group or of one above it", own, what, req.GetGroup())
+	what := "freeze"
+	if req.GetThaw() {
+		what = "thaw"
 	}
-	return atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.SetFreeze,
-		func(ctx context.Context) (*adminv1.SetFreezeResponse, error) {
-			if len(s.Parts.Node.Subtree(req.GetGroup())) == 0 {
-				return nil, s.Parts.Overview.UnknownGroup(s.Parts.Node.Health(), req.GetGroup())
-			}
-			resp, err := rollout.SetFreezeBelow(ctx, s.Parts.Node, s.Parts.Config.Group, req, actor)
+	return atGroupBelow(ctx, s, actor, what, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
+		func(resp *adminv1.SetFreezeResponse) {
 			switch {
 			case !s.Parts.Config.Headquarters():
 			case resp.GetThawed():
@@ -88,7 +76,6 @@ func (s *Server) setFreezeBelow(
 			case resp.GetFreeze() != nil: // the group doesn't know policies that are newer than its records
 				resp.Shorter = s.Parts.shorterFreezes(resp.GetFreeze())
 			}
-			return resp, err
 		})
 }
 

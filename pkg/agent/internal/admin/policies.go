@@ -72,10 +72,7 @@ func (s *Server) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adm
 	return atHeadquarters(ctx, s, "store plans", changeCatalog, req, adminv1.AdminServiceClient.SetPlan,
 		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
 			resp, err := s.Planner().SetPlan(ctx, req, actor)
-			if _, told := status.FromError(err); !told {
-				err = changeStatus(err)
-			}
-			return resp, err
+			return resp, asStatus(err)
 		})
 }
 

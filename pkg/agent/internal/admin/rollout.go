@@ -37,6 +37,14 @@ func changeStatus(err error) error {
 	return status.Error(codes.FailedPrecondition, refusal.Message)
 }
 
+// asStatus is changeStatus for an error that may be a status already.
+func asStatus(err error) error {
+	if _, is := status.FromError(err); is {
+		return err
+	}
+	return changeStatus(err)
+}
+
 // Rollouts implements adminv1.AdminServiceServer.
 func (s *Server) Rollouts(
 	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],

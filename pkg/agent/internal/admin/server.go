@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -73,6 +74,7 @@ type Parts struct {
 	Reserve func(context.Context, catalog.Ref) (release func(), err error)
 
 	Auditor   *audit.Auditor
+	Budgets   *budgets.Commands
 	Doctor    *diagnose.Doctor
 	Why       *diagnose.Why
 	Expiry    *expiry.Collector

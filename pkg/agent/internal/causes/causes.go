@@ -58,6 +58,7 @@ const (
 	CauseEnded        = "certificate-ended"
 	CauseCloned       = "site-cloned"
 	CauseOtherImage   = "other-image"
+	CauseBudget       = "budget"
 )
 
 // widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the

@@ -62,6 +62,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		last.GetState() != "unsubscribed" { // whichever agent has answered
 		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
 	}
+	w.addBudget(resp, raw, view.Groups)
 	v.judge()
 	if ref, h := catalog.RefOf(raw), overview.FindSite(view, resp.GetSite()); catalog.IsPurge(raw) && h != nil {
 		v.purged(w.Overview.SiteRef(w.Node.Health(ref), h, ref, raw), w.Overview.Purge(raw).GetKeptBy())

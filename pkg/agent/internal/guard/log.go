@@ -92,6 +92,11 @@ func details(req any) (what, reason string) {
 			what, reason = what+" exception", x.GetReason()
 		}
 	}
+	if r, ok := req.(*adminv1.OverrideRateRequest); ok {
+		if reason = r.GetOverride().GetReason(); r.GetOverride() == nil {
+			what += " end"
+		}
+	}
 	if r, ok := req.(interface{ GetDryRun() bool }); ok && r.GetDryRun() {
 		what += " dry-run"
 	}
@@ -135,6 +140,11 @@ func (g *Guard) subjects(req any) (out []string) {
 	case *adminv1.SetPoliciesRequest:
 		for _, p := range r.GetPolicies() {
 			out = append(out, p.GetName())
+		}
+		out = append(out, r.GetRemove()...)
+	case *adminv1.SetBudgetsRequest:
+		for _, b := range r.GetBudgets() {
+			out = append(out, b.GetName())
 		}
 		out = append(out, r.GetRemove()...)
 	case *adminv1.SetPlanRequest:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -45,6 +46,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		}
 		t.Groups = append(t.Groups, o.TreeGroup(g, sites[path], head))
 	}
+	o.addBudgets(t.GetGroups(), view.Groups)
 	setWorst(t.GetGroups())
 	t.Unpublished, t.UnpublishedTotal = o.UnpublishedPushes(view)
 	t.Unpublished = t.GetUnpublished()[:min(len(t.GetUnpublished()), maxUnpublished)]
@@ -100,6 +102,9 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 		if severity[m.GetState()] > severity[out.GetState()] || refusedBy(m) && m.GetSite() == out.GetRoot() {
 			out.State, out.Reason = m.GetState(), m.GetReason()
 		}
+	}
+	if x := g.GetRateOverride(); x.GetUntil().AsTime().After(time.Now()) {
+		out.Reason = strings.TrimSuffix(budgets.DescribeOverride(x)+"; "+out.GetReason(), "; ")
 	}
 	if f := g.GetFreeze(); f.GetUntil().AsTime().After(time.Now()) {
 		out.Freeze = f

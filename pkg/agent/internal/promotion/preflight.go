@@ -16,6 +16,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
@@ -94,7 +95,9 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		}
 		out, needs = append(out, site), append(needs, list)
 	}
-	estimate(out, pl.askAllReady(ctx, out, needs, actor))
+	rates := pl.askAllReady(ctx, out, needs, actor)
+	estimate(out, rates)
+	addBudgets(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups))
 	observer := rollout.NewObserver(pl.Config.Group, time.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
 	for _, site := range out {
 		if detail := watching[site.GetSite()]; detail != "" {

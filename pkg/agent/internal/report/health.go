@@ -96,6 +96,8 @@ type Health struct {
 	Faults func() []faults.Fault
 	// Purges returns how far this site is with each purge.
 	Purges func() *treev1.PurgeReport
+	// Sending reports whether this site takes a share of the budget for the group's children.
+	Sending func() bool
 	// RenewalProblem returns why this site's certificate is not renewed, or "".
 	RenewalProblem func() string
 
@@ -233,7 +235,7 @@ func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64
 	if state.Err != nil {
 		h.RegistryFailingSince = words.Timestamp(state.Since)
 	}
-	h.Purges = r.Purges()
+	h.Purges, h.Sending = r.Purges(), r.Sending()
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
 	for _, f := range r.Faults() {

@@ -122,8 +122,8 @@ var (
 	descSiteLag = prometheus.NewDesc("fanout_site_lag_revisions",
 		"Revisions of the catalog that a site has not received yet. Only at roots.", []string{"group", "site"}, nil)
 	descSiteLagTime = prometheus.NewDesc("fanout_site_lag_seconds",
-		"How long a site has lacked the oldest change that it lacks; 0 if it lacks none. Only at roots.", []string{"group",
-			"site"}, nil)
+		"How long a site has lacked the oldest change that it lacks, without the time in which a budget stopped "+
+			"content; 0 if it lacks none. Only at roots.", []string{"group", "site"}, nil)
 	descSiteLeft = prometheus.NewDesc("fanout_site_left_bytes",
 		"Bytes that a site still has to fetch. Only at roots.", []string{"group", "site"}, nil)
 	descSitePending = prometheus.NewDesc("fanout_site_pending_refs",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -20,19 +21,20 @@ type Routes interface {
 	Toward(group string) (tree.Tunnel, bool)
 }
 
-// SetFreezeBelow asks a group below own to change its freeze in a person's name. Each group on the route
-// forwards the request.
-func SetFreezeBelow(
-	ctx context.Context, routes Routes, own string, req *adminv1.SetFreezeRequest, actor string,
-) (*adminv1.SetFreezeResponse, error) {
-	t, ok := routes.Toward(req.GetGroup())
+// CallBelow asks a group below own to change something in a person's name, such as its freeze. Each group on the
+// route forwards the request.
+func CallBelow[Req, Res any](
+	ctx context.Context, routes Routes, own, group, actor string, req *Req,
+	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+) (*Res, error) {
+	t, ok := routes.Toward(group)
 	if !ok {
-		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", req.GetGroup())
+		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", group)
 	}
 	if actor == access.Local {
 		actor += " at " + own // the group below has a local user of its own
 	}
-	resp, err := adminv1.NewAdminServiceClient(t.Conn).SetFreeze(peers.OnBehalf(ctx, actor), req)
+	resp, err := call(adminv1.NewAdminServiceClient(t.Conn), peers.OnBehalf(ctx, actor), req)
 	if err == nil {
 		return resp, nil
 	}
@@ -40,7 +42,7 @@ func SetFreezeBelow(
 	switch {
 	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
 		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them, or ask one "+
-			"of them to freeze or thaw", t.Group)
+			"of them directly", t.Group)
 	case !strings.HasPrefix(text, t.Group): // otherwise a group further down has added the name
 		text = t.Group + ": " + text
 	}

@@ -7,13 +7,15 @@ import (
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 )
 
 // freezeReporter adds events for freezes of the groups below headquarters, so that users who wait for such a group
-// see why.
+// see why. It does so for overrides of their budgets, too.
 type freezeReporter struct {
-	reported map[string]string // by group
-	at       time.Time
+	reported, overrides map[string]string // by group
+	at                  time.Time
 }
 
 // reportedBefore is the age of a freeze that the last root has reported.
@@ -29,9 +31,14 @@ func (f *freezeReporter) update(
 	}
 	first := f.at.IsZero()
 	f.at = now
-	current := map[string]string{}
+	current, overrides := map[string]string{}, map[string]string{}
 	for _, g := range groups() {
 		freeze, group := g.GetFreeze(), g.GetGroup()
+		if o := g.GetRateOverride(); o.GetUntil().AsTime().After(now) {
+			if overrides[group] = budgets.DescribeOverride(o); overrides[group] != f.overrides[group] {
+				events.Normal("GroupRateOverridden", "", group+": "+overrides[group])
+			}
+		}
 		if group == own || !freeze.GetUntil().AsTime().After(now) {
 			continue
 		}
@@ -47,5 +54,5 @@ func (f *freezeReporter) update(
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
-	f.reported = current
+	f.reported, f.overrides = current, overrides
 }

@@ -178,6 +178,7 @@ func (r *Runner) askException(ctx context.Context, group, by string, x *catalogv
 	if group == r.Group {
 		return r.Propose(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
 	}
-	_, err := SetFreezeBelow(ctx, r.Node, r.Group, &adminv1.SetFreezeRequest{Group: group, Exception: x}, by)
+	_, err := CallBelow(ctx, r.Node, r.Group, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: x},
+		adminv1.AdminServiceClient.SetFreeze)
 	return err
 }

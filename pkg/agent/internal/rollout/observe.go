@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -47,6 +48,7 @@ type observer struct {
 	groups   map[string]*treev1.GroupHealth
 	sites    map[string][]*treev1.SiteHealth // by group
 	newest   map[string]*catalog.Newest      // by group
+	limits   *budgets.Limits
 	failures *failureCounter
 	receipt  func(*treev1.SiteHealth, *catalogv1.Record) string
 	// takeovers are the repositories that sites in shadow mode change
@@ -65,6 +67,7 @@ func NewObserver(
 		own: own, now: now, snap: snap, pending: v.Pending, failures: failures, receipt: v.Receipt,
 		groups: map[string]*treev1.GroupHealth{}, sites: map[string][]*treev1.SiteHealth{},
 		newest: map[string]*catalog.Newest{}, other: map[string]bool{}, takeovers: catalog.Takeovers(snap.Access()),
+		limits: budgets.NewLimits(snap, own, v.Groups),
 	}
 	for _, g := range v.Groups {
 		o.groups[g.GetGroup()] = g
@@ -204,6 +207,8 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		out.State, out.Reason = catalog.ObservedFrozen, why
 	} else if unreleased && unreachable != "" && out.GetState() != catalog.ObservedFailed {
 		out.State, out.Reason = catalog.ObservedOffline, unreachable
+	} else if out.GetState() == catalog.ObservedPending {
+		out.Reason = cmp.Or(o.waitsForBudget(r, g.GetGroup()), out.GetReason())
 	}
 	return out
 }

@@ -1,0 +1,160 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/docs/schemas"
+	"github.com/fanout-io/fanout/internal/budget"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+func (a *app) budgetCommand() *cobra.Command {
+	return parent(&cobra.Command{
+		Use:   "budget",
+		Short: "Manage how fast content may cross links",
+		Long: `A budget limits the rate of content on the links of some groups, by a weekly schedule. A rate of 0
+stops content; records, health, rollbacks and revocations still pass. The first budget that selects
+a group applies.`,
+		Example: `  fanoutctl budget apply -f budgets.yaml
+  fanoutctl budget override hq/guangdong --rate unlimited --for 2h`,
+	}, a.budgetApplyCommand(), &cobra.Command{
+		Use:     "list",
+		Short:   "List the budgets in order of precedence",
+		Long:    `List the budgets with their schedules. The first one that selects a group applies.`,
+		Example: "  fanoutctl budget list\n  fanoutctl budget list -o json",
+		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				list, err := budgets(ctx, c)
+				if err != nil {
+					return err
+				}
+				return a.print(view.BudgetsOf(list))
+			})
+		},
+	}, &cobra.Command{
+		Use:   "delete NAME…",
+		Short: "Delete budgets",
+		Long: `Delete budgets. The next budget that selects a group then applies to it; without one, its links
+have no limit.`,
+		Example: "  fanoutctl budget delete offices",
+		Args:    args(1, most, "at least one NAME"), ValidArgsFunction: completeNames(a, budgets),
+		RunE: func(cmd *cobra.Command, names []string) error {
+			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
+		},
+	}, a.budgetOverrideCommand(), a.schemaCommand("budget", "a budget", schemas.Budget))
+}
+
+func budgets(ctx context.Context, c *client.Client) ([]*catalogv1.Budget, error) {
+	r, err := client.Call(ctx, c.Budgets, &adminv1.BudgetsRequest{})
+	return r.GetBudgets(), err
+}
+
+func (a *app) setBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) error {
+	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		r, err := client.Call(ctx, c.SetBudgets, req)
+		if err != nil {
+			return err
+		}
+		for _, w := range r.GetWarnings() {
+			fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w))
+		}
+		return a.print(view.BudgetsOf(r.GetBudgets()))
+	})
+}
+
+func (a *app) budgetApplyCommand() *cobra.Command {
+	var file string
+	var prune bool
+	cmd := &cobra.Command{
+		Use:   "apply -f FILE",
+		Short: "Create or update budgets from a file",
+		Long: `Create or update the budgets in FILE, or from stdin if FILE is "-". A budget with an existing
+name replaces that budget and keeps its position; new budgets are added at the end. With --prune,
+the budgets in FILE replace all others, in the order of the file. They also apply to transfers
+that are running. The command refuses a budget that could never apply.`,
+		Example: `  fanoutctl budget apply -f budgets.yaml
+  fanoutctl budget apply -f budgets.yaml --prune`,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			data, err := a.readInput(file)
+			if err != nil {
+				return err
+			}
+			list, warnings, err := plan.ParseBudgets(file, data, time.LoadLocation, budget.ParseRate)
+			if err != nil {
+				return err
+			}
+			for _, w := range warnings {
+				fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w.String()))
+			}
+			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Budgets: list, Upsert: !prune})
+		},
+	}
+	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the budgets, or - for stdin (required)")
+	cmd.Flags().BoolVar(&prune, "prune", false, "delete all budgets that are not in the file")
+	require(cmd, "file")
+	return cmd
+}
+
+func (a *app) budgetOverrideCommand() *cobra.Command {
+	var rate, reason string
+	var lasts time.Duration
+	var end bool
+	cmd := &cobra.Command{
+		Use:   "override GROUP --rate RATE --for DURATION",
+		Short: "Change the rate of a group's link for a limited time",
+		Long: `Replace the schedule of the link from the parent to GROUP by one rate, for at most 168h. RATE is a
+rate such as 10Mbps, 0 to stop content, or unlimited. The parent's total for its children and
+limits.download still apply.
+
+Run the command at an agent of GROUP or of a group above it. It works while headquarters is
+unreachable.`,
+		Example: `  fanoutctl budget override hq/guangdong --rate unlimited --for 2h --reason "new servers"
+  fanoutctl budget override hq/guangdong --end`,
+		Args:              args(1, 1, "one GROUP"),
+		ValidArgsFunction: a.completeGroups,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &adminv1.OverrideRateRequest{Group: args[0]}
+			bits, err := budget.ParseRate(rate)
+			switch {
+			case end && (rate != "" || lasts != 0):
+				return wrongUsage("--end can't be combined with --rate or --for", "")
+			case end:
+			case rate == "" || lasts == 0:
+				return wrongUsage("an override needs --rate and --for", "To end one, use --end.")
+			case err != nil:
+				return wrongUsage("--rate "+err.Error(), "")
+			case lasts < time.Second || lasts > catalog.MaxRateOverride:
+				return wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", lasts, catalog.MaxRateOverride.Hours()),
+					"For a longer time, change the budget at headquarters.")
+			default:
+				req.Override = &catalogv1.RateOverride{Rate: bits, Reason: reason, Until: timestamppb.New(time.Now().Add(lasts))}
+			}
+			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				r, err := client.Call(ctx, c.OverrideRate, req)
+				if err != nil {
+					return err
+				}
+				return a.print(view.BudgetOverrideOf(r))
+			})
+		},
+	}
+	cmd.Flags().StringVar(&rate, "rate", "", "rate such as 10Mbps, 0 to stop content, or unlimited")
+	cmd.Flags().DurationVar(&lasts, "for", 0, "how long the rate applies, such as 2h")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
+	cmd.Flags().BoolVar(&end, "end", false, "end the override, so that the budget applies again")
+	return cmd
+}

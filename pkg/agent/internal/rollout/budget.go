@@ -1,0 +1,48 @@
+package rollout
+
+import (
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// waitsForBudget returns the reason of a group that waits for content of a rollout which a budget stops, or "". The
+// catalog does not count that time for the group's deadline.
+func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
+	if o.snap.Level() < catalog.LifecycleLevel {
+		return ""
+	}
+	urgent := true
+	for _, it := range r.GetItems() {
+		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		urgent = urgent && budgets.IsUrgent(rec, o.now)
+	}
+	lacks := func(group string) bool {
+		for _, h := range o.sites[group] {
+			if h.GetState() != "unreachable" && !o.lacksContent(r, h) {
+				return false // the other members get it from this one
+			}
+		}
+		return true
+	}
+	if why, stops := o.limits.To(group, urgent, lacks).Explain(o.now); stops && lacks(group) {
+		return catalog.WaitsForBudget + why.GetSummary()
+	}
+	return ""
+}
+
+// lacksContent reports whether a site has yet to fetch something for a rollout, or has not begun to find that out.
+func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
+	for _, it := range r.GetItems() {
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		rec, _ := o.snap.Get(ref)
+		p := o.pending(h.GetSite(), ref)
+		unlisted := p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom()
+		if unlisted || p.GetBytesLeft() > 0 || p.GetState() == "waiting" && p.GetTrouble() == nil {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,136 @@
+package view
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/budget"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Budgets is the document of `budget apply`, `budget list` and `budget delete`.
+type Budgets struct {
+	SchemaVersion int      `json:"schemaVersion"`
+	Budgets       []Budget `json:"budgets"`
+}
+
+// Budget is one budget.
+type Budget struct {
+	Name          string            `json:"name"`
+	Groups        []string          `json:"groups,omitempty"`
+	MatchLabels   map[string]string `json:"matchLabels,omitempty"`
+	Timezone      string            `json:"timezone"`
+	Link          []BudgetPeriod    `json:"link,omitempty"`
+	Children      []BudgetPeriod    `json:"children,omitempty"`
+	UrgentExceeds bool              `json:"urgentExceeds"`
+}
+
+// BudgetPeriod is a period of a schedule, as a file has it.
+type BudgetPeriod struct {
+	Days []string `json:"days"`
+	From string   `json:"from"`
+	To   string   `json:"to"`
+	Rate string   `json:"rate"`
+}
+
+// BudgetsOf converts budgets.
+func BudgetsOf(list []*catalogv1.Budget) Budgets {
+	doc := Budgets{SchemaVersion: SchemaVersion, Budgets: []Budget{}}
+	for _, b := range list {
+		doc.Budgets = append(doc.Budgets, Budget{
+			Name: b.GetName(), Groups: b.GetGroups(), MatchLabels: b.GetMatchLabels(), UrgentExceeds: b.GetUrgentExceeds(),
+			Timezone: cmp.Or(b.GetTimezone(), "UTC"), Link: periodsOf(b.GetLink()), Children: periodsOf(b.GetChildren()),
+		})
+	}
+	return doc
+}
+
+func periodsOf(list []*catalogv1.RatePeriod) (out []BudgetPeriod) {
+	clock := func(minute uint32) string { return fmt.Sprintf("%02d:%02d", minute/60, minute%60) }
+	for _, p := range list {
+		out = append(out, BudgetPeriod{dayRanges(p.GetDays()), clock(p.GetFrom()), clock(p.GetTo()),
+			budget.FormatRate(p.GetRate())})
+	}
+	return out
+}
+
+// dayRanges returns days such as Mon-Wed and Sun. Bit 0 is Sunday.
+func dayRanges(bits uint32) (ranges []string) {
+	has := func(day int) bool { return day <= 7 && bits>>(day%7)&1 == 1 }
+	name := func(day int) string { return time.Weekday(day % 7).String()[:3] }
+	for day := 1; day <= 7; day++ {
+		if !has(day) {
+			continue
+		}
+		first := day
+		for has(day + 1) {
+			day++
+		}
+		ranges = append(ranges, strings.Join(slices.Compact([]string{name(first), name(day)}), "-"))
+	}
+	return ranges
+}
+
+// Text lists the budgets in order of precedence, with a line for each period.
+func (d Budgets) Text(s Style) string {
+	if len(d.Budgets) == 0 {
+		return "No budgets: links are limited only by limits.download and limits.upload.\n"
+	}
+	var rows [][]cell
+	for _, b := range d.Budgets {
+		selects := slices.Clone(b.Groups)
+		for _, key := range slices.Sorted(maps.Keys(b.MatchLabels)) {
+			selects = append(selects, key+"="+b.MatchLabels[key])
+		}
+		urgent := "limited"
+		if b.UrgentExceeds {
+			urgent = "exceeds"
+		}
+		head := []string{b.Name, b.Timezone, urgent, strings.Join(selects, ", ")}
+		for i, p := range slices.Concat(b.Link, b.Children) {
+			limits := "link"
+			if i >= len(b.Link) {
+				limits = "children"
+			}
+			rows = append(rows, []cell{plain(head[0]), plain(limits), plain(strings.Join(p.Days, ",")),
+				plain(p.From + "-" + p.To), plain(p.Rate), plain(head[1]), plain(head[2]), plain(head[3])})
+			clear(head)
+		}
+	}
+	return table(s, []string{"BUDGET", "LIMITS", "DAYS", "TIME", "RATE", "TIME ZONE", "URGENT", "GROUPS"}, rows) +
+		"\nThe first matching budget applies, and its first matching period; other times have no limit.\n"
+}
+
+// BudgetOverride is the document of `budget override`. Only its group is set if the group has no override.
+type BudgetOverride struct {
+	SchemaVersion int        `json:"schemaVersion"`
+	Group         string     `json:"group"`
+	Rate          string     `json:"rate,omitempty"`
+	Until         *time.Time `json:"until,omitempty"`
+	By            string     `json:"by,omitempty"`
+	Reason        string     `json:"reason,omitempty"`
+}
+
+// BudgetOverrideOf converts a response.
+func BudgetOverrideOf(r *adminv1.OverrideRateResponse) BudgetOverride {
+	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: r.GetGroup()}
+	if o := r.GetOverride(); o != nil {
+		doc.Rate, doc.Until, doc.By, doc.Reason = budget.FormatRate(o.GetRate()), moment(o.GetUntil()), o.GetBy(), o.GetReason()
+	}
+	return doc
+}
+
+// Text describes the override and how to end it.
+func (o BudgetOverride) Text(s Style) string {
+	group := s.paint(bold, Clean(o.Group))
+	if o.Until == nil {
+		return "The link to " + group + " has no override, and follows its budget\n"
+	}
+	return fmt.Sprintf("The rate of the link to %s is %s until %s\nTo end that early, run: fanoutctl budget override %s --end\n",
+		group, o.Rate, stamp(o.Until), Clean(o.Group))
+}
