@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/world"
@@ -40,11 +43,18 @@ func testLinkFigures(t *testing.T) {
 
 	// The first image arrives late, as backlog, and the second one as a push.
 	hq.treeSays("sz-a", "synced")
+	_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{{
+		Name: "office", Groups: []string{"hq/gd"}, Timezone: "Asia/Shanghai",
+		Link: []*catalogv1.RatePeriod{{Days: 127, From: 8 * 60, To: 19 * 60, Rate: 5e6}}, // the test begins at 8:00 there
+	}}})
+	must(t, err)
 	time.Sleep(5 * time.Second) // until headquarters has stored the city, and not only heard of it
 	wire.Cut()
 	old := hq.push("app:old", image(2*mib, 1))
 	time.Sleep(35 * time.Second)
-	if got := links(""); len(got) != 3 || got[1].GetUnknown() == "" || got[2].GetUnknown() != "hq/gd: "+got[1].GetUnknown() {
+	if got := links(""); len(got) != 3 || got[1].GetBudget().GetRate() != 5e6 ||
+		got[1].GetBudget().GetNextChange().AsTime().Hour() != 19-8 ||
+		got[1].GetUnknown() == "" || got[2].GetUnknown() != "hq/gd: "+got[1].GetUnknown() {
 		t.Errorf("while the link is cut, the links are %v", got)
 	}
 	wire.Heal()
@@ -56,6 +66,9 @@ func testLinkFigures(t *testing.T) {
 	if len(classes) != 2 || classes[0].GetPriority() != transferv1.Priority_PRIORITY_PUSH || classes[0].GetRefs() != 1 ||
 		classes[1].GetPriority() != transferv1.Priority_PRIORITY_BACKLOG || gd.GetBudget().GetRate() != 2e6 {
 		t.Fatalf("the backlog is %v, and the budget %v", classes, gd.GetBudget())
+	}
+	if gd.GetBudget().GetName() != "office" || gd.GetTimezone() != "Asia/Shanghai" {
+		t.Errorf("the budget is %v, in the zone %s", gd.GetBudget(), gd.GetTimezone())
 	}
 	left := classes[0].GetBytes() + classes[1].GetBytes()
 	near("the backlog", left, 4*mib-wire.Forward.Bytes(), 0.4) // the spool counts whole pieces
@@ -80,7 +93,13 @@ func testLinkFigures(t *testing.T) {
 		}
 		return err
 	})
+	_, err = hq.admin.OverrideRate(t.Context(), &adminv1.OverrideRateRequest{Group: "hq/gd/sz",
+		Override: &catalogv1.RateOverride{Until: timestamppb.New(time.Now().Add(time.Hour)), Reason: "a video call"}})
+	must(t, err)
 	got := links("hq/gd/")
+	if b := got[1].GetBudget(); b.GetOverride().GetReason() != "a video call" || b.GetRate() != 0 || b.GetNextRate() >= 0 {
+		t.Errorf("with an override, the city's budget is %v", b)
+	}
 	var received int64
 	for _, x := range got[0].GetDay() {
 		received += x.GetBytes()
