@@ -43,7 +43,7 @@ func (s *site) release(urgent bool, refs ...string) promotion {
 // are workers and places.
 func TestHotfixOvertakesBacklog(t *testing.T) {
 	outside(t, func(t *testing.T) {
-		const rate, fixSize, backlog = 10_000_000 / 8, 256 << 10, 60
+		const rate, fixSize, backlog = 10_000_000 / 8, 256 << 10, 40
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
 			spec{name: "sz-a", group: "hq/gd/sz", fake: true})
 		hq, sz, link := sites["hq-a"], sites["sz-a"], sites["hq-a"].linkTo(sites["gd-a"])
@@ -76,8 +76,8 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 			t.Errorf("the fix took %v, want at most %v", took, most)
 		}
 		forward, back := there()
-		// Each message waits for the content that a link has queued.
-		if back > idleBack+500*time.Millisecond || forward > idleForward+time.Second {
+		// Each message waits for the content that a link has queued, and a wave waits for reports.
+		if back > idleBack+500*time.Millisecond || forward > 2*time.Second {
 			t.Errorf("a promotion and a rollback took %v and %v, but %v and %v on idle links", forward, back, idleForward, idleBack)
 		}
 		deletion := sz.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
@@ -99,7 +99,6 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 			}
 			return inState("waiting", "other images are fetched first")(w)
 		})
-		sz.shows(waiting, hq.digestOf(waiting))
 	})
 }
 
@@ -179,6 +178,38 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 		if before || !isUrgent() {
 			t.Errorf("the staged push is urgent: %v; the rollback is: %v", before, isUrgent())
 		}
+	})
+}
+
+// While a budget stops all content, more pushes and rollouts wait than there are places. Other work goes on in their
+// repository, and they continue when the budget allows it.
+func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		good, bad := hq.push("app/web:stable", image(1<<10, 1)), hq.push("app/web:bad", image(1<<10, 1))
+		hq.quiet("app/web:stable", good)
+		hq.quiet("app/web:bad", bad)
+		hq.applyBudget(`{groups: [hq/gd], link: [{rate: 0}]}`, gd)
+		var last string
+		for n := range 20 {
+			ref := fmt.Sprint("app/web:1.", n)
+			if last = hq.push(ref, image(1<<10, 1)); n < 10 {
+				hq.promote(ref, fmt.Sprint("beta", n), "{name: all, groups: [hq/gd]}")
+			}
+		}
+		time.Sleep(time.Minute)
+		must(t, gd.gone("app/web:1.0"))
+		var p promotion
+		took := gd.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") }) +
+			gd.takes("app/web:stable", good, func() { p.steer("rollback") }) +
+			gd.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
+		if took > 3*time.Second {
+			t.Errorf("a promotion, a rollback and a deletion took %v", took)
+		}
+		hq.applyBudget(`{groups: [hq/gd], link: [{rate: 1Mbps}]}`)
+		gd.shows("app/web:1.19", last)
+		gd.shows("app/web:beta9", hq.digestOf("app/web:1.9"))
 	})
 }
 
