@@ -2,16 +2,10 @@ package integration
 
 import (
 	"bytes"
-	"cmp"
-	"context"
 	"flag"
 	"fmt"
-	"net"
-	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -19,7 +13,6 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/crane"
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"golang.org/x/sys/unix"
 )
 
 var (
@@ -71,55 +64,20 @@ func newShapedLink(b *testing.B, kbit int64, queue time.Duration, layers int64) 
 		}
 	}
 	const packet = 1514
-	l.shell(l.router, `
+	shellIn(l.b, l.router, `
 		ip link add up0 type veth peer name eth0 netns %d; ip addr add 10.98.1.2/24 dev up0; ip link set up0 up
 		ip link add down0 type veth peer name eth0 netns %d; ip addr add 10.98.2.2/24 dev down0; ip link set down0 up
 		echo 1 >/proc/sys/net/ipv4/ip_forward
 		for dev in up0 down0; do tc qdisc add dev $dev root tbf rate %dkbit burst 3k limit %d; done`,
 		l.hq, l.site, kbit, max(int64(queue.Seconds()*float64(kbit))*125, 3*packet))
 	for i, pid := range []int{l.hq, l.site} {
-		l.shell(pid, `ip addr add 10.98.%d.1/24 dev eth0; ip link set eth0 up gso_max_segs 1
+		shellIn(l.b, pid, `ip addr add 10.98.%d.1/24 dev eth0; ip link set eth0 up gso_max_segs 1
 			ip route add default via 10.98.%[1]d.2 congctl %s`, i+1, *slowCongestion)
 	}
-	l.shell(l.hq, "%s/fanoutctl ca init --dir %s/ca --trust-domain slow.test", binaries, l.dir)
-	l.start(l.hq, "hq-a", "hq", "10.98.1.1", "")
-	l.start(l.site, "gd-a", "hq/gd", "10.98.2.1", `"10.98.1.1:7400"`)
+	shellIn(l.b, l.hq, "%s/fanoutctl ca init --dir %s/ca --trust-domain slow.test", binaries, l.dir)
+	startIn(b, l.hq, l.dir, "hq-a", "hq", "10.98.1.1", "")
+	startIn(b, l.site, l.dir, "gd-a", "hq/gd", "10.98.2.1", `"10.98.1.1:7400"`)
 	return l
-}
-
-// shell runs a script in a namespace. It may be called from any goroutine.
-func (l *shapedLink) shell(pid int, format string, args ...any) string {
-	script := fmt.Sprintf(format, args...)
-	out, err := exec.Command("nsenter", "-t", fmt.Sprint(pid), "-n", "sh", "-ec", script).CombinedOutput()
-	if err != nil {
-		l.b.Errorf("%s: %v: %s", script, err, out)
-	}
-	return string(out)
-}
-
-func (l *shapedLink) start(pid int, name, group, addr, parents string) {
-	b, dir := l.b, filepath.Join(l.dir, name)
-	l.shell(pid, "%s/fanoutctl ca issue --ca-dir %s/ca --group %s --site %s --out %s", binaries, l.dir, group, name, dir)
-	config := fmt.Sprintf(`{site: %s, group: %s, dataDir: %s/data, raft: {listen: "%s:7401"},
-		fabric: {listen: "%[4]s:7400", parents: [%s]}, registry: {type: embedded, listen: "127.0.0.1:5000"},
-		tls: {cert: %[3]s/tls.crt, key: %[3]s/tls.key, ca: %[3]s/ca.crt, trustDomain: slow.test}}`,
-		name, group, dir, addr, parents)
-	if err := os.WriteFile(dir+".yaml", []byte(strings.ReplaceAll(config, "\t", " ")), 0o600); err != nil {
-		b.Fatal(err)
-	}
-	log, err := os.Create(dir + ".log")
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer log.Close()
-	cmd := exec.Command("nsenter", "-t", fmt.Sprint(pid), "-n", filepath.Join(cmp.Or(*slowPrograms, binaries), "fanoutd"),
-		"--config", dir+".yaml")
-	cmd.Stderr = log
-	if err := cmd.Start(); err != nil {
-		b.Fatal(err)
-	}
-	b.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	eventually(b, name+" is ready", func() error { return answersIn(pid, "http://127.0.0.1:7402/readyz") })
 }
 
 // deliver pushes an image, waits until the site has it, and returns a row of the table.
@@ -167,48 +125,9 @@ func sizeOf(img ggcr.Image) (int64, error) {
 
 // sent returns the bytes that the router has forwarded to the site.
 func (l *shapedLink) sent() (n int64) {
-	_, stats, _ := strings.Cut(l.shell(l.router, "tc -s qdisc show dev down0"), "Sent ")
+	_, stats, _ := strings.Cut(shellIn(l.b, l.router, "tc -s qdisc show dev down0"), "Sent ")
 	if _, err := fmt.Sscan(stats, &n); err != nil {
 		l.b.Errorf("%q: %v", stats, err)
 	}
 	return n
-}
-
-// answersIn returns an error unless a URL in a namespace answers with 200.
-func answersIn(pid int, url string) error {
-	req, err := http.NewRequest(http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	req.Header.Set("Accept", "application/vnd.docker.distribution.manifest.v2+json")
-	resp, err := transportIn(pid).RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", url, resp.Status)
-	}
-	return nil
-}
-
-// transportIn connects from the network namespace of a process.
-func transportIn(pid int) *http.Transport {
-	dial := func(_ context.Context, network, addr string) (conn net.Conn, err error) {
-		ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
-		if err != nil {
-			return nil, err
-		}
-		defer ns.Close()
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
-			if err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err == nil {
-				conn, err = net.Dial(network, addr)
-			}
-		})
-		wg.Wait()
-		return conn, err
-	}
-	return &http.Transport{DialContext: dial, DisableKeepAlives: true}
 }
