@@ -41,7 +41,7 @@ func addBudgets(r *catalogv1.Rollout, sites []*adminv1.PreflightSite, rates []in
 				"deadline", why.GetMend()).Message())
 		case why != nil && ends && limit > 0 && end.Sub(now)-all.Stopped(now, end) > limit:
 			s.Checks = append(s.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
-				why.GetSummary(), limit), "raise the deadline in the plan; or "+why.GetMend()).Message())
+				why.GetSummary(), limit), why.GetMend()+"; or raise the deadline in the plan").Message())
 		}
 	}
 }

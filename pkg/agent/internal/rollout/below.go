@@ -41,8 +41,8 @@ func CallBelow[Req, Res any](
 	code, text := status.Code(err), words.CallError(err)
 	switch {
 	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
-		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them, or ask one "+
-			"of them directly", t.Group)
+		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
+			"or thaw, you can also ask one of them", t.Group)
 	case !strings.HasPrefix(text, t.Group): // otherwise a group further down has added the name
 		text = t.Group + ": " + text
 	}
