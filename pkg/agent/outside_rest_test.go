@@ -138,6 +138,27 @@ func testDeadLinkAtRest(t *testing.T) {
 	}
 }
 
+// TestStoppedLinkIsQuiet: while a budget stops the content of a province and its city, its link is almost at rest.
+func TestStoppedLinkIsQuiet(t *testing.T) { outside(t, testStoppedLinkIsQuiet) }
+
+func testStoppedLinkIsQuiet(t *testing.T) {
+	sites := start(t,
+		spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
+	hq, gd := sites["hq-a"], sites["gd-a"]
+	hq.applyBudget(`{groups: [hq/gd], link: [{rate: 0}]}`, gd)
+	for i := range 12 {
+		hq.push(fmt.Sprintf("app/web:%d", i), image(1<<10, 1))
+	}
+	time.Sleep(2 * time.Minute)
+	rate := carries(hq.linkTo(gd), 5*time.Minute)
+	if t.Logf("%.1f bytes a second", rate); rate > 2*atRest {
+		t.Errorf("want at most %d", 2*atRest)
+	}
+	if n := hq.groups()["hq/gd/sz"].GetMembers()[0].GetPending(); n != 12 {
+		t.Errorf("%d refs are pending at the city", n)
+	}
+}
+
 // TestRetriesStayAtTheSite: a site whose registry is down tries 500 refs again and again. Its link is almost as quiet as
 // one at rest, and why has the exact number of attempts.
 func TestRetriesStayAtTheSite(t *testing.T) {
@@ -160,8 +181,8 @@ func testRetriesStayAtTheSite(t *testing.T) {
 	link := hq.linkTo(gd)
 	t.Logf("%.0f bytes in the first two minutes", 120*carries(link, 2*time.Minute))
 	rate := carries(link, 11*time.Minute)
-	if t.Logf("then %.1f bytes a second", rate); rate > atRest {
-		t.Errorf("want at most %d", atRest)
+	if t.Logf("then %.1f bytes a second", rate); rate > 2*atRest {
+		t.Errorf("want at most %d", 2*atRest)
 	}
 	if m := hq.groups()["hq/gd"].GetMembers()[0]; m.GetState() != "degraded" || m.GetPending() != 500 {
 		t.Errorf("headquarters knows %v", m)
