@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tracing"
@@ -28,6 +29,7 @@ import (
 var version = tree.Unversioned
 
 func main() {
+	deflate.Register()
 	if info, ok := debug.ReadBuildInfo(); ok {
 		version = versionOf(version, info.Main.Version)
 	}

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/ramdisk"
 	"github.com/fanout-io/fanout/internal/world"
@@ -35,7 +36,10 @@ import (
 // This file has the surroundings of all tests. In a test that inWorld runs, its functions use a network in memory.
 // Elsewhere, such as in benchmarks, the same functions use loopback sockets.
 
-func TestMain(m *testing.M) { os.Exit(ramdisk.Tests{M: m}.Run()) }
+func TestMain(m *testing.M) {
+	deflate.Register()
+	os.Exit(ramdisk.Tests{M: m}.Run())
+}
 
 // inWorld runs a test in virtual time, in a world of its own and in parallel with other tests. The test cannot have
 // subtests: see subtestInWorld.

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/pkg/tree/internal/deflate"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

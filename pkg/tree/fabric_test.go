@@ -28,6 +28,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/callerr"
+	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/internal/ramdisk"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -35,7 +36,10 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(ramdisk.Tests{M: m}) }
+func TestMain(m *testing.M) {
+	deflate.Register()
+	goleak.VerifyTestMain(ramdisk.Tests{M: m})
+}
 
 const timeout = 2 * time.Minute
 

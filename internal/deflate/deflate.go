@@ -31,15 +31,22 @@ const (
 // writers has the writers that are not in use; nil for one that was not needed yet.
 var writers = make(chan *flate.Writer, maxWriters)
 
-func init() {
+// Register makes the compressor known to gRPC, for the whole process. gRPC does not lock its list, so a program must
+// call it once, before it uses gRPC. Without it, the program neither sends nor accepts compressed messages.
+func Register() {
 	for range maxWriters {
 		writers <- nil
 	}
 	encoding.RegisterCompressor(compressor{})
 }
 
-// Conn returns a connection whose calls are compressed in both directions.
-func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface { return conn{c} }
+// Conn returns a connection whose calls are compressed in both directions, if Register was called.
+func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface {
+	if encoding.GetCompressor(Name) == nil {
+		return c
+	}
+	return conn{c}
+}
 
 type conn struct{ plain grpc.ClientConnInterface }
 

@@ -17,8 +17,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/fanout-io/fanout/pkg/tree/internal/deflate"
+	"github.com/fanout-io/fanout/internal/deflate"
 )
+
+func TestMain(m *testing.M) {
+	deflate.Register()
+	m.Run()
+}
 
 // sizes notes the sizes on the wire of the last request and the last response.
 type sizes struct{ sent, received atomic.Int64 }
