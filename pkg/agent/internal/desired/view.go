@@ -31,6 +31,9 @@ type View struct {
 	keptOf *catalog.Snapshot
 	kept   *catalog.Newest // the tags that the group keeps in keptOf
 
+	keptBelowOf *catalog.Snapshot
+	keptBelow   map[string]*catalog.Newest // the same for the groups below
+
 	expiryOf *catalog.Snapshot
 	expiry   *catalog.Expiry // for expiryOf
 }
@@ -68,7 +71,18 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 		return v.KeepsIn(snap, ref)
 	}
 	g, ok := snap.Group(group)
-	return !ok || snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule()).Has(ref)
+	if !ok || g.GetKeep() == 0 && g.GetKeepRule() == nil {
+		return true
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptBelowOf != snap {
+		v.keptBelowOf, v.keptBelow = snap, map[string]*catalog.Newest{}
+	}
+	if v.keptBelow[group] == nil {
+		v.keptBelow[group] = snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule())
+	}
+	return v.keptBelow[group].Has(ref)
 }
 
 // SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
