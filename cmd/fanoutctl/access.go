@@ -114,6 +114,7 @@ var actions = map[string]string{
 	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",
 	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
+	"seed export": "ReadSeed", "seed import": "ImportSeed",
 	"token create": "CreateToken", "token delete": "DeleteToken",
 	"epoch accept": "AcceptEpoch", "audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 }
@@ -134,7 +135,11 @@ func verbOf(command, group string) access.Verb {
 	if command == "ca revoke user" {
 		request = &adminv1.RevokeRequest{User: "anybody"}
 	}
-	return access.Methods["/fanout.admin.v1.AdminService/"+method].VerbFor(request)
+	service := "/fanout.admin.v1.AdminService/"
+	if strings.HasPrefix(command, "seed ") {
+		service = "/fanout.seed.v1.SeedService/"
+	}
+	return access.Methods[service+method].VerbFor(request)
 }
 
 func (a *app) accessCanCommand() *cobra.Command {

@@ -62,6 +62,7 @@ var documents = map[string]any{
 	"release diff":                      view.ReleaseDiff{},
 	"rollout list":                      view.Rollouts{},
 	"rollout show":                      view.Rollout{},
+	"seed export, seed import":          view.Seed{},
 	"shadow report":                     view.ShadowReport{},
 	"token create":                      view.NewToken{},
 	"token delete":                      view.DeletedToken{},

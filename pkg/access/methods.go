@@ -119,7 +119,7 @@ var Methods = map[string]Method{
 
 	seedService + "ListSeed":   {Agents: Members, Verb: View},
 	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // only this role is limited to repositories
-	seedService + "ImportSeed": {Verb: Operate},
+	seedService + "ImportSeed": {Agents: Members, Verb: Operate},
 
 	// The requests prove themselves. Agents forward them for sites that have no certificate.
 	joinService + "Join":  {Agents: Members | Below},

@@ -20,6 +20,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -268,6 +269,13 @@ func (f *actors) acts() []act {
 				_, err = to.CloseAndRecv()
 			}
 			return err
+		}},
+		{method: "ImportSeed", event: "Seeded", at: f.second, call: func(ctx context.Context, _ adminv1.AdminServiceClient) error {
+			disk, err := seedv1.NewSeedServiceClient(f.connOf("alice", f.second)).ImportSeed(ctx)
+			if err == nil {
+				err = disk.CloseSend()
+			}
+			return drained(disk, err)
 		}},
 		// It has no registry.
 		{method: "Lead", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {

@@ -51,6 +51,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/seed"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
@@ -158,6 +159,7 @@ type Agent struct {
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
 	admin            *admin.Parts
+	seed             *seed.Service
 	page             *webpage.Server
 	readers          *readers.Readers // nil: everybody reads the page
 

@@ -82,6 +82,7 @@ type site struct {
 	registry *registry.Client // as a user sees it
 	http     *http.Client
 	admin    adminv1.AdminServiceClient
+	conn     *grpc.ClientConn // to the socket
 }
 
 type lockedBuffer struct {
@@ -186,7 +187,7 @@ func (s *site) configure(members, parents []*site) {
 		}))
 	must(s.t, err)
 	s.t.Cleanup(func() { _ = conn.Close() })
-	s.admin = adminv1.NewAdminServiceClient(conn)
+	s.conn, s.admin = conn, adminv1.NewAdminServiceClient(conn)
 }
 
 type runner interface{ Run(context.Context) error }

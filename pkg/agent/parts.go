@@ -27,6 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/seed"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/spans"
 	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
@@ -218,6 +219,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}
 	a.admin.Budgets = &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
+	a.seed = &seed.Service{Overview: a.overview, Content: &source.Server{Sites: a.sites, Desired: a.desired}, Events: a.Events}
 	itself := &admin.Server{Parts: a.admin, Local: true}
 	a.issuer = &issuer.Service{Issuer: authority, Groups: itself}
 	page := webpage.Config{Fabric: admin.Page{Server: itself}, Logger: a.Logger, Registerer: a.Metrics}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -26,6 +27,12 @@ import (
 // user returns a client of an agent with a new certificate of a user.
 func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
 	f.t.Helper()
+	return adminv1.NewAdminServiceClient(f.connOf(name, s))
+}
+
+// connOf returns a connection to an agent with a new certificate of a user.
+func (f *issuing) connOf(name string, s *joined) grpc.ClientConnInterface {
+	f.t.Helper()
 	dir := f.t.TempDir()
 	if err := identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}); err != nil {
 		f.t.Fatal(err)
@@ -35,7 +42,7 @@ func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	return adminv1.NewAdminServiceClient(dialGRPC(f.t, s.Config.Fabric.Listen, src.ClientTLS(nil)))
+	return dialGRPC(f.t, s.Config.Fabric.Listen, src.ClientTLS(nil))
 }
 
 // tokenOf is token for a user.

@@ -22,6 +22,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/alpn"
@@ -171,7 +172,7 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 	})
 }
 
-// serveGRPC serves all services to agents on the fabric address, and only the admin service on the other ways.
+// serveGRPC serves all services to agents on the fabric address, and only those for people on the other ways.
 func (a *Agent) serveGRPC(
 	ctx context.Context, g *errgroup.Group, l net.Listener, opts []grpc.ServerOption, way guard.Way,
 ) {
@@ -183,6 +184,7 @@ func (a *Agent) serveGRPC(
 	}
 	server := grpc.NewServer(opts...)
 	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin})
+	seedv1.RegisterSeedServiceServer(server, a.seed)
 	healthv1.RegisterHealthServer(server, newHealthService(ctx, func() bool { return isReady(a.checks()) }))
 	if fabric {
 		transferv1.RegisterTransferServiceServer(server, a.transfer)

@@ -29,6 +29,7 @@ const zh = {
   "GroupForgotten": "组已遗忘",
   "GroupFrozen": "组已冻结",
   "GroupLost": "组失去连接",
+  "Seeded": "已从磁盘导入",
   "SiteCloned": "站点被克隆",
   "GroupRateOverridden": "组的速率已临时调整",
   "GroupThawed": "组已解冻",

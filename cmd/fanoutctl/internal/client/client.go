@@ -25,6 +25,7 @@ import (
 	"github.com/fanout-io/fanout/internal/login"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
 
 const (
@@ -181,6 +182,9 @@ func New(cfg Config) (*Client, error) {
 	c.conn, c.AdminServiceClient = conn, adminv1.NewAdminServiceClient(conn)
 	return c, nil
 }
+
+// Seed returns the client of the service that moves content to and from disks.
+func (c *Client) Seed() seedv1.SeedServiceClient { return seedv1.NewSeedServiceClient(c.conn) }
 
 // Close closes the connection.
 func (c *Client) Close() error { return c.conn.Close() }

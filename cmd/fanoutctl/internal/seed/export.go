@@ -1,0 +1,260 @@
+package seed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"os"
+	"path"
+	"slices"
+	"syscall"
+
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/pkg/view"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+)
+
+// reserveFile takes the space that the index and the inventory need when the disk is full.
+const reserveFile = tempDir + "/reserve"
+
+var (
+	errFull   = errors.New("the disk is full")
+	errDigest = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
+)
+
+// Job is an export or an import.
+type Job struct {
+	Agent seedv1.SeedServiceClient
+	Dir   string
+	// Progress is called with the bytes that are done, and all bytes to do.
+	Progress func(done, total int64)
+
+	write       func(*os.File, []byte) (int, error) // nil: the method of the file
+	disk        layout
+	doc         view.Seed
+	done, total int64
+	room        int64 // the most that can still fit on the disk
+}
+
+func (j *Job) advance(n int64) {
+	j.done += n
+	j.Progress(min(j.done, j.total), j.total)
+}
+
+// list returns the images that a group lacks; "" is the agent's own.
+func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
+	err = client.Each(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
+		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
+			if !digests.Valid(b.GetDigest()) {
+				return fmt.Errorf("the agent lists %q, which is not a digest", b.GetDigest())
+			}
+		}
+		images = append(images, image)
+		return nil
+	})
+	return images, err
+}
+
+// Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
+func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.Seed, error) {
+	j.doc, j.room = view.NewSeed(j.Dir, group), math.MaxInt64
+	elsewhere := map[string]bool{}
+	for _, name := range earlier {
+		found, err := inventoryOf(name)
+		if err != nil {
+			return j.doc, fmt.Errorf("--after: %w", err)
+		}
+		maps.Copy(elsewhere, found)
+	}
+	images, err := j.list(ctx, group)
+	if err != nil {
+		return j.doc, err
+	}
+	if err := j.create(); err != nil {
+		return j.doc, err
+	}
+	defer j.disk.Close()
+	reserve := int64(512 << 10) // it is twice what is needed, so that a second run finds enough on a full disk
+	for _, image := range images {
+		reserve += 1024*int64(len(image.GetManifests())) + 160*int64(len(image.GetBlobs()))
+		had := len(image.GetBlobs())
+		image.Blobs = slices.DeleteFunc(image.Blobs, func(b *catalogv1.Descriptor) bool { return elsewhere[b.GetDigest()] })
+		if had > 0 && len(image.GetBlobs()) == 0 {
+			image.Manifests = nil
+		}
+		for _, b := range image.GetBlobs() {
+			j.total += b.GetSize()
+		}
+	}
+	err = j.reserve(reserve)
+	for _, image := range images {
+		if err == nil {
+			err = j.exportImage(ctx, image)
+		}
+	}
+	_ = j.disk.Remove(reserveFile) // if it stays, the next step says what is wrong
+	if described := j.disk.describe(images); err == nil {
+		if err = described; err == nil {
+			err = j.disk.RemoveAll(tempDir)
+		}
+	}
+	return j.doc, err
+}
+
+// create makes the directory a layout, unless an earlier export has done that. It creates no parents, because a missing
+// one usually means that the disk is not mounted.
+func (j *Job) create() (err error) {
+	if err := os.Mkdir(j.Dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w; check that the disk is mounted, and that you may write to it", err)
+	}
+	if j.disk.Root, err = os.OpenRoot(j.Dir); err != nil {
+		return err
+	}
+	_, other := j.disk.Stat(v1.ImageIndexFile)
+	_, own := j.disk.Stat(InventoryFile)
+	if other == nil && own != nil {
+		err = fmt.Errorf("%s has an %s that fanoutctl did not write; use another directory", j.Dir, v1.ImageIndexFile)
+	} else if err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755)); err == nil && other != nil {
+		err = j.disk.describe(nil)
+	}
+	if err != nil {
+		j.disk.Close()
+	}
+	return err
+}
+
+func (j *Job) reserve(size int64) error {
+	f, err := j.disk.Create(reserveFile)
+	if err == nil {
+		_, err = io.CopyN(f, zeros{}, size)
+		err = errors.Join(err, f.Sync(), f.Close())
+	}
+	if isFull(err) {
+		j.room, err = -1, nil
+	}
+	return err
+}
+
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
+
+func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+
+// exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is known, it
+// writes only images that fit, so that few images are split between disks.
+func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
+	if image.GetProblem() != "" {
+		j.doc.Note(image.GetRef(), "", image.GetProblem())
+	}
+	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int { return cmp.Compare(a.GetSize(), b.GetSize()) })
+	var needed int64
+	for _, b := range image.GetBlobs() {
+		if !j.disk.has(b) {
+			needed += b.GetSize()
+		}
+	}
+	full := needed > j.room
+	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
+		req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: i >= len(image.GetBlobs())}
+		had, done := j.disk.has(b), j.done
+		var err error
+		switch {
+		case had:
+		case full:
+			err = errFull
+		default:
+			err = j.exportFile(ctx, req, b.GetSize())
+		}
+		full = full || errors.Is(err, errFull)
+		switch code := status.Code(err); {
+		case errors.Is(err, syscall.EFBIG):
+			j.doc.Note(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
+		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigest):
+			j.doc.Note(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
+		case err != nil && !errors.Is(err, errFull):
+			return err
+		case req.GetManifest(): // an import does not need them, so they are not counted
+		case err != nil:
+			j.doc.Leave(image.GetRef(), b.GetSize())
+		case had:
+			j.doc.Present.Add(b.GetSize())
+		default:
+			j.doc.Copied.Add(b.GetSize())
+		}
+		if j.done = done; !req.GetManifest() {
+			j.advance(b.GetSize())
+		}
+	}
+	return nil
+}
+
+// exportFile writes one file. It continues a partial file, and keeps that if the export is interrupted.
+func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size int64) error {
+	temp, name := path.Join(tempDir, digests.Hex(req.GetDigest())), fileOf(req.GetDigest())
+	var written int64
+	f, err := j.disk.OpenFile(temp, os.O_RDWR|os.O_CREATE, 0o644)
+	if err == nil {
+		written, err = j.fill(ctx, f, req, size)
+		err = cmp.Or(err, f.Close())
+	}
+	if err == nil {
+		err = j.disk.MkdirAll(path.Dir(name), 0o755)
+	}
+	if err == nil {
+		err = j.disk.Rename(temp, name)
+	}
+	if isFull(err) || errors.Is(err, errDigest) || errors.Is(err, syscall.EFBIG) {
+		_ = j.disk.Remove(temp) // the end of the export removes it, too
+	}
+	switch {
+	case errors.Is(err, errDigest) && req.GetOffset() > 0: // a power failure may have damaged the partial file
+		return j.exportFile(ctx, req, size)
+	case isFull(err):
+		j.room = min(written, size-1)
+		return errFull
+	case err == nil:
+		j.room -= size
+	}
+	return err
+}
+
+// fill completes a partial file, verifies it, and returns its size.
+func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
+	hash, write := digests.New(req.GetDigest()), j.write
+	if write == nil {
+		write = (*os.File).Write
+	}
+	written, err := io.Copy(hash, f)
+	if req.Offset = written; err == nil && written < size {
+		j.advance(written)
+		err = client.Each(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
+			if written+int64(len(part.GetData())) > size {
+				return errDigest
+			}
+			n, err := write(f, part.GetData())
+			hash.Write(part.GetData()[:n])
+			written += int64(n)
+			j.advance(int64(n))
+			return err
+		})
+	}
+	switch {
+	case err != nil:
+		return written, err
+	case digests.Sum(hash) != req.GetDigest():
+		return written, errDigest
+	}
+	return written, f.Sync()
+}

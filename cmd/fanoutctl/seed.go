@@ -1,0 +1,130 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/seed"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+func (a *app) seedCommand() *cobra.Command {
+	return parent(&cobra.Command{
+		Use:   "seed",
+		Short: "Fill a group from a disk instead of over its link",
+		Long: `Write the content that a group lacks to a disk, carry the disk there, and import it. Records still
+come over the link, and their digests verify the disk. To keep the link from carrying the same content
+meanwhile, give the group a budget of zero.`,
+		Example: `  fanoutctl seed export --for hq/guangdong /mnt/disk/seed
+  fanoutctl seed import /mnt/disk/seed`,
+	}, a.seedExportCommand(), a.seedImportCommand())
+}
+
+func (a *app) seedExportCommand() *cobra.Command {
+	var group string
+	var after []string
+	cmd := &cobra.Command{
+		Use:   "export --for GROUP DIR",
+		Short: "Write the content that a group lacks to a disk",
+		Long: `Write the blobs that GROUP and the groups below it lack to DIR, as an OCI layout, the newest images
+first. Connect to an agent of headquarters, or of another group above GROUP. The agent of GROUP must have
+connected to its parent once.
+
+After an interruption, run the same command again. If the disk is full, run it with the next disk and
+--after for each earlier one. The exit code is 1 if the disk is full, or if something could not be read.`,
+		Example: `  fanoutctl seed export --for hq/guangdong /mnt/disk1/seed
+  fanoutctl seed export --for hq/guangdong --after /mnt/disk1/seed /mnt/disk2/seed`,
+		Args: args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if group == "" {
+				return &advice.Problem{What: "--for needs a group, such as hq/guangdong", Usage: true}
+			}
+			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (view.Seed, error) {
+				return job.Export(ctx, group, after)
+			})
+			switch {
+			case err != nil:
+				return err
+			case doc.Left.Blobs > 0:
+				return &exitError{code: exitFailed, text: "the disk is full", hint: fmt.Sprintf("It can be imported as it is. "+
+					"For the rest, run the command with the next disk, and add --after %s\nIf you have to remove this disk first, "+
+					"copy %s, and add --after with the copy.", args[0], filepath.Join(args[0], seed.InventoryFile))}
+			case len(doc.Problems) > 0:
+				return &exitError{code: exitFailed, text: "some content is not on the disk",
+					hint: "The disk can be imported as it is. To add that content, fix the cause and run the command again."}
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&group, "for", "", "group that gets the disk (required)")
+	cmd.Flags().StringArrayVar(&after, "after", nil, "directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
+	require(cmd, "for")
+	return cmd
+}
+
+func (a *app) seedImportCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "import DIR",
+		Short: "Import the content of a disk at a site",
+		Long: `Give the agent's group the blobs in DIR that it lacks. One import serves all members of the group, and the
+groups below it. The command names damaged and missing files, and ends with what must still come over the
+link or from another disk. Disks can be imported in any order.
+
+After an interruption, run the same command again. The exit code is 1 if the registry refused something.`,
+		Example: `  fanoutctl seed import /mnt/disk/seed`,
+		Args:    args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			refused := false
+			_, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (doc view.Seed, err error) {
+				doc, refused, err = job.Import(ctx)
+				return doc, err
+			})
+			if err == nil && refused {
+				return &exitError{code: exitFailed, text: "the registry refused some content", hint: "Fix the cause, and run the command again."}
+			}
+			return err
+		},
+	}
+}
+
+// runSeed runs an export or an import with its progress, and prints the result.
+func (a *app) runSeed(
+	ctx context.Context, dir string, run func(context.Context, *seed.Job) (view.Seed, error),
+) (doc view.Seed, err error) {
+	if dir == "" {
+		return doc, errors.New("the name of the directory is empty")
+	}
+	var p *progress // nil until there is something to copy
+	show := func(done, total int64) {
+		if total == 0 {
+			return
+		}
+		if p == nil {
+			p = a.newProgress([]string{dir}, false)
+		}
+		text := "of " + view.Bytes(total)
+		if p.board == nil {
+			text = fmt.Sprintf("%d%% %s", 10*(10*done/total), text)
+		}
+		p.show(0, float64(done)/float64(total), text, total-done)
+	}
+	err = a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Dir: dir, Progress: show})
+		return err
+	})
+	if p != nil {
+		if p.close(); err != nil {
+			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
+		}
+	}
+	if err != nil {
+		return doc, err
+	}
+	return doc, a.print(doc)
+}

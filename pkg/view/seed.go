@@ -1,0 +1,99 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/phrase"
+)
+
+// The text of a Seed names this many problems and refs. The JSON has all.
+const (
+	maxSeedProblems = 100
+	maxSeedRefs     = 10
+)
+
+// Seed is the document of `seed export` and `seed import`.
+type Seed struct {
+	SchemaVersion int    `json:"schemaVersion"`
+	Dir           string `json:"dir"`
+	// Group is the group for which the disk is written; empty: this is an import.
+	Group string `json:"group,omitempty"`
+	// Copied was written to the disk, or imported from it.
+	Copied SeedBlobs `json:"copied"`
+	// Present was on the disk before an export.
+	Present SeedBlobs `json:"present"`
+	// Left did not fit on the disk, or is still lacking after an import.
+	Left SeedBlobs `json:"left"`
+	// LeftRefs need the blobs of Left. A blob that several refs share counts for the newest one.
+	LeftRefs []string      `json:"leftRefs"`
+	Problems []SeedProblem `json:"problems"`
+}
+
+// SeedBlobs counts blobs.
+type SeedBlobs struct {
+	Blobs int   `json:"blobs"`
+	Bytes int64 `json:"bytes"`
+}
+
+// Add counts a blob of a size.
+func (b *SeedBlobs) Add(size int64) { b.Blobs, b.Bytes = b.Blobs+1, b.Bytes+size }
+
+func (b SeedBlobs) text() string { return Plural(b.Blobs, "blob") + " (" + Bytes(b.Bytes) + ")" }
+
+// SeedProblem is content that could not be copied.
+type SeedProblem struct {
+	Ref string `json:"ref"`
+	// Blob is a digest or a file; empty: the problem concerns the whole ref.
+	Blob   string `json:"blob,omitempty"`
+	Reason string `json:"reason"`
+}
+
+// NewSeed returns the document of an export or import that has copied nothing yet.
+func NewSeed(dir, group string) Seed {
+	return Seed{SchemaVersion: SchemaVersion, Dir: dir, Group: group, LeftRefs: []string{}, Problems: []SeedProblem{}}
+}
+
+// Note adds a problem.
+func (s *Seed) Note(ref, blob, reason string) {
+	s.Problems = append(s.Problems, SeedProblem{Ref: ref, Blob: blob, Reason: reason})
+}
+
+// Leave counts a blob that is left. The blobs of a ref must follow each other.
+func (s *Seed) Leave(ref string, size int64) {
+	if s.Left.Add(size); len(s.LeftRefs) == 0 || s.LeftRefs[len(s.LeftRefs)-1] != ref {
+		s.LeftRefs = append(s.LeftRefs, ref)
+	}
+}
+
+// Text returns the problems, and then what was copied and what is left.
+func (s Seed) Text(Style) string {
+	var lines []string
+	say := func(format string, args ...any) { lines = append(lines, Clean(fmt.Sprintf(format, args...))) }
+	for _, p := range s.Problems[:min(len(s.Problems), maxSeedProblems)] {
+		say("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
+	}
+	if more := len(s.Problems) - maxSeedProblems; more > 0 {
+		say("... and %d more; -o json lists all.", more)
+	}
+	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
+	if s.Group == "" {
+		say("Imported %s from %s.", s.Copied.text(), s.Dir)
+		if s.Left.Blobs > 0 {
+			say("Still to come over the link, or from another disk: %s.", left)
+		} else if len(s.Problems) == 0 {
+			say("No blob has to come over the link.")
+		}
+		return strings.Join(lines, "\n") + "\n"
+	}
+	say("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)
+	if s.Present.Blobs > 0 {
+		say("The disk already had %s.", s.Present.text())
+	}
+	if s.Left.Blobs > 0 {
+		say("There was no space for %s.", left)
+	} else if len(s.Problems) == 0 {
+		say("The group lacks nothing else.")
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
