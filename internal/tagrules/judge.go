@@ -19,7 +19,8 @@ import (
 
 // Examples of the tags that fanout adds.
 var (
-	pinTag    = catalog.PinPrefix + strings.Repeat("0a", 32)
+	pinPrefix = catalog.PinRef("", "").Tag
+	pinTag    = pinPrefix + strings.Repeat("0a", 32)
 	holdTag   = registry.HoldPrefix + strings.Repeat("0a", 6)
 	markerTag = "site-" + strings.Repeat("0a", 8)
 )
@@ -252,12 +253,12 @@ func (c repoCase) ownPattern() string {
 	if c.Holds {
 		return "fanout-*"
 	}
-	return catalog.PinPrefix + "*"
+	return pinPrefix + "*"
 }
 
 // ownFinding returns a finding about ownTags. does is what a rule does to them.
 func (c repoCase) ownFinding(r rule, does, fix string) Finding {
-	tags := catalog.PinPrefix + "* of pinned digests"
+	tags := pinPrefix + "* of pinned digests"
 	if c.Holds {
 		tags = registry.HoldPrefix + "* of held images, and " + tags
 	}

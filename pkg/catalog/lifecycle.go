@@ -16,8 +16,8 @@ import (
 const LifecycleLevel = 5
 
 const (
-	// PinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
-	PinPrefix = "fanout-pin."
+	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
+	pinPrefix = "fanout-pin."
 	// DefaultHoldTime is how long content is held for an undo or a rollback, unless the settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
 	// maxPurged bounds the digests that a record purges: its base, its releases and its history.
@@ -26,12 +26,12 @@ const (
 
 // PinRef returns the ref that pins a SHA-256 digest in a repository.
 func PinRef(repository, digest string) Ref {
-	return Ref{repository, PinPrefix + strings.TrimPrefix(digest, digestAlgo)}
+	return Ref{repository, pinPrefix + strings.TrimPrefix(digest, digestAlgo)}
 }
 
 // PinnedDigest returns the digest that a tag pins; "" for other tags.
 func PinnedDigest(tag string) string {
-	if hex, ok := strings.CutPrefix(tag, PinPrefix); ok && isHex(hex, 64) {
+	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, 64) {
 		return digestAlgo + hex
 	}
 	return ""

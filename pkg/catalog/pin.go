@@ -20,12 +20,6 @@ func PinnedUntil(rec *catalogv1.Record) *timestamppb.Timestamp {
 	return rec.GetLifecycle().GetPinnedUntil()
 }
 
-// EndsBefore reports whether a pin ends before a time. nil is a time that never comes.
-func EndsBefore(rec *catalogv1.Record, t *timestamppb.Timestamp) bool {
-	end := PinnedUntil(rec)
-	return end != nil && (t == nil || end.AsTime().Before(t.AsTime()))
-}
-
 // LacksGroups reports whether a pin is missing in groups that should have it.
 func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	if want.GetAllGroups() {
@@ -52,8 +46,8 @@ func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	if err := validateTime(ref.String(), until); err != nil {
 		return err
 	}
-	if IsPin(held) && !EndsBefore(held, until) {
-		until = PinnedUntil(held)
+	if end := PinnedUntil(held); IsPin(held) && (end == nil || until != nil && !end.AsTime().Before(until.AsTime())) {
+		until = end // a pin is never shortened
 	}
 	if shownDigest(held, p.Group) == "" {
 		if err := e.push(held, p); err != nil {

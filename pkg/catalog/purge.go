@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"iter"
 	"slices"
 	"time"
 
@@ -32,15 +31,6 @@ func (s *state) purged(repository, digest string) bool {
 	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), func(rec *catalogv1.Record) bool {
 		return hasDigest(rec, digest)
 	})
-}
-
-// Having yields the records of all repositories that have one of some images for any group, ordered by ref.
-func (s *Snapshot) Having(digests []string) iter.Seq[*catalogv1.Record] {
-	return func(yield func(*catalogv1.Record) bool) {
-		s.records.Scan(func(rec *catalogv1.Record) bool {
-			return !slices.ContainsFunc(digests, func(d string) bool { return hasDigest(rec, d) }) || yield(rec)
-		})
-	}
 }
 
 func (s *state) recordsOf(repository string) (list []*catalogv1.Record) {

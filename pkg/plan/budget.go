@@ -21,19 +21,18 @@ const (
 	allDays       = 1<<7 - 1
 )
 
-// Rates reads a rate in bits per second. It returns a negative one for no limit.
-type Rates func(text string) (int64, error)
-
 // budgetReader reads the documents of a file of budgets.
 type budgetReader struct {
 	zones    Zones
-	rates    Rates
+	rates    func(string) (int64, error)
 	warnings []Warning
 }
 
 // ParseBudgets reads a file with one budget per document. Their order matters. Errors have the same form as those of
-// Parse.
-func ParseBudgets(name string, data []byte, zones Zones, rates Rates) ([]*catalogv1.Budget, []Warning, error) {
+// Parse. rates reads a rate in bits per second, and returns a negative one for no limit.
+func ParseBudgets(
+	name string, data []byte, zones Zones, rates func(string) (int64, error),
+) ([]*catalogv1.Budget, []Warning, error) {
 	src := &source{name: name}
 	docs := src.documents(data)
 	switch {

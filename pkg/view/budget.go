@@ -15,23 +15,22 @@ import (
 
 // Budgets is the document of `budget apply`, `budget list` and `budget delete`.
 type Budgets struct {
-	SchemaVersion int      `json:"schemaVersion"`
-	Budgets       []Budget `json:"budgets"`
+	SchemaVersion int           `json:"schemaVersion"`
+	Budgets       []namedBudget `json:"budgets"`
 }
 
-// Budget is one budget.
-type Budget struct {
+type namedBudget struct {
 	Name          string            `json:"name"`
 	Groups        []string          `json:"groups,omitempty"`
 	MatchLabels   map[string]string `json:"matchLabels,omitempty"`
 	Timezone      string            `json:"timezone"`
-	Link          []BudgetPeriod    `json:"link,omitempty"`
-	Children      []BudgetPeriod    `json:"children,omitempty"`
+	Link          []budgetPeriod    `json:"link,omitempty"`
+	Children      []budgetPeriod    `json:"children,omitempty"`
 	UrgentExceeds bool              `json:"urgentExceeds"`
 }
 
-// BudgetPeriod is a period of a schedule, as a file has it.
-type BudgetPeriod struct {
+// budgetPeriod is a period of a schedule, as a file has it.
+type budgetPeriod struct {
 	Days []string `json:"days"`
 	From string   `json:"from"`
 	To   string   `json:"to"`
@@ -40,9 +39,9 @@ type BudgetPeriod struct {
 
 // BudgetsOf converts budgets.
 func BudgetsOf(list []*catalogv1.Budget) Budgets {
-	doc := Budgets{SchemaVersion: SchemaVersion, Budgets: []Budget{}}
+	doc := Budgets{SchemaVersion: SchemaVersion, Budgets: []namedBudget{}}
 	for _, b := range list {
-		doc.Budgets = append(doc.Budgets, Budget{
+		doc.Budgets = append(doc.Budgets, namedBudget{
 			Name: b.GetName(), Groups: b.GetGroups(), MatchLabels: b.GetMatchLabels(), UrgentExceeds: b.GetUrgentExceeds(),
 			Timezone: cmp.Or(b.GetTimezone(), "UTC"), Link: periodsOf(b.GetLink()), Children: periodsOf(b.GetChildren()),
 		})
@@ -50,10 +49,10 @@ func BudgetsOf(list []*catalogv1.Budget) Budgets {
 	return doc
 }
 
-func periodsOf(list []*catalogv1.RatePeriod) (out []BudgetPeriod) {
+func periodsOf(list []*catalogv1.RatePeriod) (out []budgetPeriod) {
 	clock := func(minute uint32) string { return fmt.Sprintf("%02d:%02d", minute/60, minute%60) }
 	for _, p := range list {
-		out = append(out, BudgetPeriod{dayRanges(p.GetDays()), clock(p.GetFrom()), clock(p.GetTo()),
+		out = append(out, budgetPeriod{dayRanges(p.GetDays()), clock(p.GetFrom()), clock(p.GetTo()),
 			budget.FormatRate(p.GetRate())})
 	}
 	return out

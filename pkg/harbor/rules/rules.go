@@ -175,11 +175,11 @@ func (s *settings) take(l *link) {
 	}
 	s.rules = append(s.rules, l)
 	if l.to == s.place {
-		differences := Differences
+		policy := *l.policy
 		if _, _, ok := Tags(l.policy); ok && l.from.group != l.to.group {
-			differences = OtherDifferences
+			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags) // they are in subscribe.tags
 		}
-		for _, text := range differences(l.policy) {
+		for _, text := range Differences(&policy) {
 			s.place.note("%s %s", l.policy.Name, text)
 		}
 	}

@@ -57,13 +57,6 @@ func limitsTags(f harbor.Filter) bool {
 	return text != everything && text != "*"
 }
 
-// OtherDifferences is Differences for a rule whose tag filters are in subscribe.tags.
-func OtherDifferences(p *harbor.Policy) []string {
-	rest := *p
-	rest.Filters = slices.DeleteFunc(slices.Clone(p.Filters), limitsTags)
-	return Differences(&rest)
-}
-
 // tagRules returns what the rules from other groups bring to a group. Headquarters has none, since it has all tags.
 func (g *group) tagRules() (out []tagRule) {
 	for _, p := range g.places {

@@ -9,6 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/rename"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -119,11 +120,12 @@ func (r *review) checkLeftOver() {
 
 // checkSettings notes filters and triggers that fanout does not have, and who propagates deletions.
 func (r *review) checkSettings() {
-	differences := rules.Differences
+	policy := *r.rule.policy
 	if r.tagsAgree() {
-		differences = rules.OtherDifferences
+		policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters),
+			func(f harbor.Filter) bool { return f.Type == harbor.FilterTag })
 	}
-	for _, text := range differences(r.rule.policy) {
+	for _, text := range rules.Differences(&policy) {
 		r.note("the rule %s", text)
 	}
 	switch everywhere := r.supply.publish.GetDeletes() == "propagate"; {

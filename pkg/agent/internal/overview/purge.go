@@ -27,7 +27,11 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 			r.Purged = append(r.Purged, image.Descriptor.GetDigest())
 		}
 	}
-	for other := range o.Node.Catalog().Having(r.Purged) {
+	purged := func(l *catalogv1.Release) bool { return slices.Contains(r.Purged, l.GetTarget().GetDigest()) }
+	for other := range o.Node.Catalog().Records() {
+		if !slices.Contains(r.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
+			continue
+		}
 		if other.GetRepository() != ref.Repository {
 			r.Elsewhere = append(r.Elsewhere, typed(catalog.RefOf(other)))
 		} else if other.GetTag() != ref.Tag {

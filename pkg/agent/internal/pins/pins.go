@@ -158,7 +158,7 @@ func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Reco
 	switch {
 	case !catalog.IsPin(held):
 		pin.Until = until
-	case catalog.EndsBefore(held, least):
+	case pin.Until != nil && (least == nil || pin.Until.AsTime().Before(least.AsTime())):
 		pin.Until, outcome = until, Extended
 	case catalog.LacksGroups(held, pin) && snap.ActiveRollout(ref) == nil:
 		outcome = Extended
