@@ -2,7 +2,6 @@
 package budget
 
 import (
-	"slices"
 	"sync"
 	"time"
 
@@ -21,20 +20,24 @@ func Lower(a, b int64) int64 {
 	return min(a, b)
 }
 
+// Selects reports whether a budget selects a group with some labels.
+func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
+	for key, want := range b.GetMatchLabels() {
+		if has, ok := labels[key]; !ok || has != want {
+			return false
+		}
+	}
+	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group)
+}
+
 // For returns the first budget that selects a group with some labels, or nil.
 func For(budgets []*catalogv1.Budget, group string, labels map[string]string) *catalogv1.Budget {
-	i := slices.IndexFunc(budgets, func(b *catalogv1.Budget) bool {
-		for key, want := range b.GetMatchLabels() {
-			if has, ok := labels[key]; !ok || has != want {
-				return false
-			}
+	for _, b := range budgets {
+		if Selects(b, group, labels) {
+			return b
 		}
-		return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group)
-	})
-	if i < 0 {
-		return nil
 	}
-	return budgets[i]
+	return nil
 }
 
 // Schedule is the rate of a link over time. The zero value has no limit.
@@ -44,14 +47,9 @@ type Schedule struct {
 	Override *catalogv1.RateOverride
 }
 
-// Link returns the schedule of a group's link to its parent. Both arguments may be nil.
-func Link(b *catalogv1.Budget, override *catalogv1.RateOverride) Schedule {
-	return Schedule{Periods: b.GetLink(), Zone: zoneOf(b), Override: override}
-}
-
-// Children returns the schedule of all links to a group's children together. b may be nil.
-func Children(b *catalogv1.Budget) Schedule {
-	return Schedule{Periods: b.GetChildren(), Zone: zoneOf(b)}
+// Always returns the schedule of a rate that never changes.
+func Always(rate int64) Schedule {
+	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: 1<<7 - 1, To: minutesOfDay, Rate: rate}}}
 }
 
 // zoneOf returns UTC for a zone that this version does not know. Headquarters refuses those that it does not know.
@@ -137,12 +135,6 @@ func (s Schedule) edge(t time.Time) time.Time {
 	return edge
 }
 
-// Finish returns when some bytes have crossed the link, if it begins at t and carries at most capacity. It returns
-// false if that takes more than a year, or depends on a capacity that is not known, which is 0.
-func (s Schedule) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
-	return Series{s}.Finish(t, bytes, capacity)
-}
-
 // Series is the schedules of links that content crosses one after the other. The lowest rate counts.
 type Series []Schedule
 
@@ -192,7 +184,8 @@ func (s Series) Stopped(from, to time.Time) (sum time.Duration) {
 	return sum
 }
 
-// Finish is like Schedule.Finish.
+// Finish returns when some bytes have crossed the links, if they begin at t and carry at most capacity. It returns
+// false if that takes more than a year, or depends on a capacity that is not known, which is 0.
 func (s Series) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
 	if capacity <= 0 {
 		capacity = Unlimited

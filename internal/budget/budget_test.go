@@ -22,6 +22,11 @@ var office = &catalogv1.Budget{Timezone: "Europe/Berlin", Link: []*catalogv1.Rat
 	{Days: sunday, From: 0, To: 24 * 60, Rate: 8e6},
 }}
 
+// link returns the schedule that the budget office gives to a link.
+func link(override *catalogv1.RateOverride) budget.Schedule {
+	return budget.Of([]*catalogv1.Budget{office}, "hq/p", nil, override).Link
+}
+
 func at(t *testing.T, text string) time.Time {
 	t.Helper()
 	parsed, err := time.Parse(time.RFC3339, text)
@@ -35,7 +40,7 @@ func at(t *testing.T, text string) time.Time {
 func TestNext(t *testing.T) {
 	for _, from := range []string{"2027-03-24T00:00:00Z", "2027-10-27T00:00:00Z"} {
 		now := at(t, from)
-		s := budget.Link(office, &catalogv1.RateOverride{Rate: 2e6, Until: timestamppb.New(now.Add(10 * time.Hour))})
+		s := link(&catalogv1.RateOverride{Rate: 2e6, Until: timestamppb.New(now.Add(10 * time.Hour))})
 		changes := 0
 		for end, next := now.AddDate(0, 0, 8), s.Next(now); now.Before(end); {
 			was := s.At(now)
@@ -64,14 +69,14 @@ func TestAt(t *testing.T) {
 		"2027-03-29T07:59:00+02:00": budget.Unlimited,
 		"2027-03-29T08:00:00+02:00": 2e6,
 	} {
-		if got := budget.Link(office, nil).At(at(t, when)); got != want {
+		if got := link(nil).At(at(t, when)); got != want {
 			t.Errorf("%s: %d, want %d", when, got, want)
 		}
 	}
 }
 
 func TestFinish(t *testing.T) {
-	s, evening := budget.Link(office, nil), at(t, "2027-03-26T18:00:00+01:00")
+	s, evening := budget.Series{link(nil)}, at(t, "2027-03-26T18:00:00+01:00")
 	const hourAt2Mbit = 2e6 / 8 * 3600
 	if got, ok := s.Finish(evening, 6*hourAt2Mbit, 10e6); !ok || !got.Equal(evening.Add(2*time.Hour)) {
 		t.Errorf("one hour at 2 Mbit/s and one at 10 end at %s, %v", got, ok)
@@ -79,7 +84,7 @@ func TestFinish(t *testing.T) {
 	if _, ok := s.Finish(evening, 6*hourAt2Mbit, 0); ok {
 		t.Error("an estimate needs the capacity when the limit ends")
 	}
-	closed := budget.Schedule{Periods: []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60}}}
+	closed := budget.Series{budget.Always(0)}
 	if _, ok := closed.Finish(evening, 1, 10e6); ok {
 		t.Error("content crosses a link that is always stopped")
 	}

@@ -23,9 +23,11 @@ type Group struct {
 // Of returns the limits of a group with some labels. override is the group's own, and may be nil.
 func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
 	b := For(budgets, group, labels)
-	g := Group{Name: b.GetName(), Children: Children(b), UrgentExceeds: b.GetUrgentExceeds()}
-	if g.Link.Zone = g.Children.Zone; grouppath.Parent(group) != "" { // headquarters has no link
-		g.Link = Link(b, override)
+	zone := Schedule{Zone: zoneOf(b)}
+	g := Group{Name: b.GetName(), Link: zone, Children: zone, UrgentExceeds: b.GetUrgentExceeds()}
+	g.Children.Periods = b.GetChildren()
+	if grouppath.Parent(group) != "" { // headquarters has no link
+		g.Link.Periods, g.Link.Override = b.GetLink(), override
 	}
 	return g
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -11,6 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/named"
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
@@ -81,28 +81,10 @@ func newPolicies(req *adminv1.SetPoliciesRequest, current []*catalogv1.Policy) (
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return &catalogv1.SetPolicies{Policies: req.GetPolicies()}, nil
 	}
-	for _, name := range req.GetRemove() {
-		if !slices.ContainsFunc(current, func(p *catalogv1.Policy) bool { return p.GetName() == name }) {
-			return nil, status.Errorf(codes.NotFound,
-				"there is no policy %q; 'fanoutctl policy list' lists those that are", name)
-		}
+	all, unknown, ok := named.Apply(current, req.GetPolicies(), req.GetRemove())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound,
+			"there is no policy %q; 'fanoutctl policy list' lists those that are", unknown)
 	}
-	left := slices.DeleteFunc(slices.Clone(current),
-		func(p *catalogv1.Policy) bool { return slices.Contains(req.GetRemove(), p.GetName()) })
-	return &catalogv1.SetPolicies{Policies: upsert(left, req.GetPolicies()), Compare: true, Expect: current}, nil
-}
-
-// upsert replaces policies by name, in their places, and adds the others at the end.
-func upsert(current, given []*catalogv1.Policy) []*catalogv1.Policy {
-	out := slices.Clone(current)
-	for _, p := range given {
-		i := slices.IndexFunc(out[:len(current)],
-			func(o *catalogv1.Policy) bool { return o.GetName() == p.GetName() })
-		if i < 0 {
-			out = append(out, p)
-			continue
-		}
-		out[i] = p
-	}
-	return out
+	return &catalogv1.SetPolicies{Policies: all, Compare: true, Expect: current}, nil
 }

@@ -29,7 +29,11 @@ func TestUpsert(t *testing.T) {
 	} {
 		held := list(c.held)
 		var got []string
-		for _, p := range upsert(held, list(c.given)) {
+		set, err := newPolicies(&adminv1.SetPoliciesRequest{Upsert: true, Policies: list(c.given)}, held)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, p := range set.GetPolicies() {
 			got = append(got, p.GetName()+"="+p.GetDelivery())
 		}
 		if strings.Join(got, " ") != c.want {

@@ -45,10 +45,8 @@ func check(all, given []*catalogv1.Budget, headquarters string) error {
 
 // hides reports whether a budget selects every group that a later one can select.
 func hides(earlier, later *catalogv1.Budget) bool {
-	for key, want := range earlier.GetMatchLabels() {
-		if has, ok := later.GetMatchLabels()[key]; !ok || has != want {
-			return false
-		}
+	if !budget.Selects(&catalogv1.Budget{MatchLabels: earlier.GetMatchLabels()}, "", later.GetMatchLabels()) {
+		return false
 	}
 	patterns := func(b *catalogv1.Budget) []string {
 		if len(b.GetGroups()) == 0 {
@@ -72,8 +70,8 @@ func (c *Commands) warnings(all []*catalogv1.Budget) (out []string) {
 		first := budget.For(all, group, labels)
 		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
 		applies[first.GetName()] = applies[first.GetName()] || limited[group]
-		for i, b := range all {
-			if b != first && budget.For(all[i:i+1], group, labels) != nil {
+		for _, b := range all {
+			if b != first && budget.Selects(b, group, labels) {
 				hiddenBy[b.GetName()] = min(cmp.Or(hiddenBy[b.GetName()], first.GetName()), first.GetName())
 			}
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -15,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/budget"
+	"github.com/fanout-io/fanout/internal/named"
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
@@ -61,27 +61,14 @@ func (c *Commands) Set(
 	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all)}, nil
 }
 
-// merge returns the budgets after a request. One that replaces another keeps its place.
+// merge returns the budgets after a request.
 func merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return req.GetBudgets(), nil
 	}
-	all := slices.Clone(held)
-	index := func(name string) int {
-		return slices.IndexFunc(all, func(b *catalogv1.Budget) bool { return b.GetName() == name })
-	}
-	for _, name := range req.GetRemove() {
-		if index(name) < 0 {
-			return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl budget list' lists them", name)
-		}
-	}
-	all = slices.DeleteFunc(all, func(b *catalogv1.Budget) bool { return slices.Contains(req.GetRemove(), b.GetName()) })
-	for _, b := range req.GetBudgets() {
-		if i := index(b.GetName()); i >= 0 {
-			all[i] = b
-		} else {
-			all = append(all, b)
-		}
+	all, unknown, ok := named.Apply(held, req.GetBudgets(), req.GetRemove())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl budget list' lists them", unknown)
 	}
 	return all, nil
 }

@@ -42,7 +42,7 @@ func (l *Limits) of(group string) budget.Group {
 		labels = g.GetLabels()
 		// The labels of a group above are not known, and neither is its budget if labels may decide.
 		if i := slices.IndexFunc(all, func(b *catalogv1.Budget) bool {
-			return len(b.GetMatchLabels()) > 0 && (len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group))
+			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
 		}); !known && i >= 0 {
 			all = all[:i]
 		}
@@ -66,11 +66,6 @@ func (l *Limits) To(group string, urgent bool, lacks func(group string) bool) (r
 	return slices.DeleteFunc(r, func(x Limit) bool {
 		return len(x.Periods) == 0 && x.Override == nil || urgent && x.urgentExceeds
 	})
-}
-
-// IsUrgent reports whether the content of a record is urgent at a time.
-func IsUrgent(rec *catalogv1.Record, now time.Time) bool {
-	return now.Before(rec.GetLifecycle().GetUrgentUntil().AsTime())
 }
 
 // Route is the limits that content must pass. It is empty if there are none.

@@ -28,7 +28,7 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 		return
 	}
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
-	switch why, stops := limits.To(last.GetGroup(), budgets.IsUrgent(raw, now), lacks).Explain(now); {
+	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacks).Explain(now); {
 	case stops && last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil:
 		last.Trouble = why
 	case why != nil:

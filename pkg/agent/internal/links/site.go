@@ -50,7 +50,7 @@ func (s *Site) Run(ctx context.Context) {
 	for minutes, alive := 1, true; alive; minutes++ {
 		alive = work.Sleep(ctx, time.Minute)
 		if now := time.Now(); s.Node.Replayed() {
-			s.Meter.noteLimit(now, s.limit().at(now))
+			s.Meter.noteLimit(now, s.limit().rates().At(now))
 		}
 		if alive && minutes%saveMinutes != 0 {
 			continue
@@ -80,8 +80,9 @@ func (s *Site) limit() limit {
 	return l
 }
 
-func (l limit) at(t time.Time) int64 {
-	return budget.Lower(l.schedule.At(t), cmp.Or(l.configured, budget.Unlimited))
+// rates returns the schedule together with the configured limit.
+func (l limit) rates() budget.Series {
+	return budget.Series{l.schedule, budget.Always(cmp.Or(l.configured, budget.Unlimited))}
 }
 
 // describe returns the limit at a time, or nil if there never is one.
@@ -91,22 +92,13 @@ func (l limit) describe(now time.Time) *adminv1.LinkBudget {
 		return nil
 	}
 	b := &adminv1.LinkBudget{
-		Name: l.budget.Name, Rate: l.at(now), UrgentExceeds: l.budget.UrgentExceeds, Configured: l.configured,
+		Name: l.budget.Name, Rate: l.rates().At(now), UrgentExceeds: l.budget.UrgentExceeds, Configured: l.configured,
 	}
 	if overridden {
 		b.Override = l.schedule.Override
 	}
-	// A change between two rates above the configured one changes nothing. After the override, all repeats weekly.
-	end := now
-	if overridden {
-		end = b.GetOverride().GetUntil().AsTime()
-	}
-	end = end.AddDate(0, 0, 15)
-	for t := l.schedule.Next(now); !t.IsZero() && t.Before(end); t = l.schedule.Next(t) {
-		if rate := l.at(t); rate != b.GetRate() {
-			b.NextChange, b.NextRate = timestamppb.New(t), rate
-			break
-		}
+	if t := l.rates().Next(now); !t.IsZero() {
+		b.NextChange, b.NextRate = timestamppb.New(t), l.rates().At(t)
 	}
 	return b
 }
@@ -156,13 +148,12 @@ func (s *Site) Own(day bool) *adminv1.Link {
 
 // estimate sets when each class of the backlog has arrived.
 func (l limit) estimate(link *adminv1.Link, now time.Time) {
-	capacity := budget.Lower(cmp.Or(link.GetCapacity(), budget.Unlimited), cmp.Or(l.configured, budget.Unlimited))
 	for _, c := range link.GetBacklog() {
-		schedule, known := l.schedule, false
+		class, known := l, false
 		if c.GetPriority() == transferv1.Priority_PRIORITY_URGENT && l.budget.UrgentExceeds {
-			schedule = budget.Schedule{}
+			class.schedule = budget.Schedule{}
 		}
-		if now, known = schedule.Finish(now, c.GetBytes(), capacity); !known {
+		if now, known = class.rates().Finish(now, c.GetBytes(), link.GetCapacity()); !known {
 			return
 		}
 		c.DoneAt = timestamppb.New(now)
@@ -171,11 +162,11 @@ func (l limit) estimate(link *adminv1.Link, now time.Time) {
 
 // samples returns the last day, up to the quarter that has begun.
 func (s *Site) samples(l limit, now time.Time) (day []*adminv1.LinkSample) {
-	current := l.at(now)
+	current := l.rates().At(now)
 	l.schedule.Override = nil // when it began is not known
 	for t := now.Truncate(quarter).Add(quarter - 24*time.Hour); !t.After(now); t = t.Add(quarter) {
 		in, _, noted := s.Meter.at(t)
-		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in, Budget: l.at(t)}
+		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in, Budget: l.rates().At(t)}
 		if noted != nil {
 			sample.Budget = *noted
 		} else if now.Sub(t) < quarter {

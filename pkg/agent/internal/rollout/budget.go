@@ -4,7 +4,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,7 +16,7 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
 	urgent := true
 	for _, it := range r.GetItems() {
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-		urgent = urgent && budgets.IsUrgent(rec, o.now)
+		urgent = urgent && catalog.Urgent(rec, o.now)
 	}
 	lacks := func(group string) bool {
 		for _, h := range o.sites[group] {
