@@ -138,7 +138,7 @@ func (l *line) fix() {
 		l.ctl("rollout rollback --yes " + id)
 		return l.await(began, "team/web:"+tag, first)
 	}
-	l.b.ReportMetric(rollback("idle"), "s/rollback-idle")
+	idle := rollback("idle")
 	for i := range *linksBacklog {
 		l.push(fmt.Sprintf("team/app%d:%d", i%10, i), 64<<20, 1)
 	}
@@ -149,6 +149,7 @@ func (l *line) fix() {
 			l.b.ReportMetric(l.await(time.Now(), ref, digest)-l.limit(size), fmt.Sprintf("s-extra/%dB", size))
 		}
 		l.b.ReportMetric(rollback(fmt.Sprint("busy", i)), "s/rollback-busy")
+		l.b.ReportMetric(idle, "s/rollback-idle")
 	}
 }
 
