@@ -36,9 +36,6 @@ type SeedBlobs struct {
 	Bytes int64 `json:"bytes"`
 }
 
-// Add counts a blob of a size.
-func (b *SeedBlobs) Add(size int64) { b.Blobs, b.Bytes = b.Blobs+1, b.Bytes+size }
-
 func (b SeedBlobs) text() string { return Plural(b.Blobs, "blob") + " (" + Bytes(b.Bytes) + ")" }
 
 // SeedProblem is content that could not be copied.
@@ -47,23 +44,6 @@ type SeedProblem struct {
 	// Blob is a digest or a file; empty: the problem concerns the whole ref.
 	Blob   string `json:"blob,omitempty"`
 	Reason string `json:"reason"`
-}
-
-// NewSeed returns the document of an export or import that has copied nothing yet.
-func NewSeed(dir, group string) Seed {
-	return Seed{SchemaVersion: SchemaVersion, Dir: dir, Group: group, LeftRefs: []string{}, Problems: []SeedProblem{}}
-}
-
-// Note adds a problem.
-func (s *Seed) Note(ref, blob, reason string) {
-	s.Problems = append(s.Problems, SeedProblem{Ref: ref, Blob: blob, Reason: reason})
-}
-
-// Leave counts a blob that is left. The blobs of a ref must follow each other.
-func (s *Seed) Leave(ref string, size int64) {
-	if s.Left.Add(size); len(s.LeftRefs) == 0 || s.LeftRefs[len(s.LeftRefs)-1] != ref {
-		s.LeftRefs = append(s.LeftRefs, ref)
-	}
 }
 
 // Text returns the problems, and then what was copied and what is left.

@@ -52,6 +52,26 @@ func (j *Job) advance(n int64) {
 	j.Progress(min(j.done, j.total), j.total)
 }
 
+func newDoc(dir, group string) view.Seed {
+	return view.Seed{
+		SchemaVersion: view.SchemaVersion, Dir: dir, Group: group, LeftRefs: []string{}, Problems: []view.SeedProblem{},
+	}
+}
+
+func count(b *view.SeedBlobs, size int64) { b.Blobs, b.Bytes = b.Blobs+1, b.Bytes+size }
+
+func (j *Job) note(ref, blob, reason string) {
+	j.doc.Problems = append(j.doc.Problems, view.SeedProblem{Ref: ref, Blob: blob, Reason: reason})
+}
+
+// leave counts a blob that is left. The blobs of a ref must follow each other.
+func (j *Job) leave(ref string, size int64) {
+	count(&j.doc.Left, size)
+	if refs := j.doc.LeftRefs; len(refs) == 0 || refs[len(refs)-1] != ref {
+		j.doc.LeftRefs = append(refs, ref)
+	}
+}
+
 // list returns the images that a group lacks; "" is the agent's own.
 func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
 	err = client.Each(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
@@ -68,7 +88,7 @@ func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeed
 
 // Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
 func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.Seed, error) {
-	j.doc, j.room = view.NewSeed(j.Dir, group), math.MaxInt64
+	j.doc, j.room = newDoc(j.Dir, group), math.MaxInt64
 	elsewhere := map[string]bool{}
 	for _, name := range earlier {
 		found, err := inventoryOf(name)
@@ -156,7 +176,7 @@ func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is
 // writes only images that fit, so that few images are split between disks.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
-		j.doc.Note(image.GetRef(), "", image.GetProblem())
+		j.note(image.GetRef(), "", image.GetProblem())
 	}
 	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int { return cmp.Compare(a.GetSize(), b.GetSize()) })
 	var needed int64
@@ -180,18 +200,18 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		full = full || errors.Is(err, errFull)
 		switch code := status.Code(err); {
 		case errors.Is(err, syscall.EFBIG):
-			j.doc.Note(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
+			j.note(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
 		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigest):
-			j.doc.Note(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
+			j.note(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
 		case err != nil && !errors.Is(err, errFull):
 			return err
 		case req.GetManifest(): // an import does not need them, so they are not counted
 		case err != nil:
-			j.doc.Leave(image.GetRef(), b.GetSize())
+			j.leave(image.GetRef(), b.GetSize())
 		case had:
-			j.doc.Present.Add(b.GetSize())
+			count(&j.doc.Present, b.GetSize())
 		default:
-			j.doc.Copied.Add(b.GetSize())
+			count(&j.doc.Copied, b.GetSize())
 		}
 		if j.done = done; !req.GetManifest() {
 			j.advance(b.GetSize())

@@ -18,7 +18,7 @@ const maxRead = 4 << 20
 
 // Import gives an agent the blobs of the disk that it lacks. refused means that its registry did not take all of them.
 func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error) {
-	j.doc = view.NewSeed(j.Dir, "")
+	j.doc = newDoc(j.Dir, "")
 	if j.disk, err = openLayout(j.Dir); err != nil {
 		return j.doc, false, err
 	}
@@ -41,10 +41,10 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	images, err = j.list(ctx, "")
 	for _, image := range images {
 		if image.GetProblem() != "" {
-			j.doc.Note(image.GetRef(), "", image.GetProblem())
+			j.note(image.GetRef(), "", image.GetProblem())
 		}
 		for _, b := range image.GetBlobs() {
-			j.doc.Leave(image.GetRef(), b.GetSize())
+			j.leave(image.GetRef(), b.GetSize())
 		}
 	}
 	return j.doc, refused, err
@@ -63,15 +63,15 @@ func (j *Job) serve(ctx context.Context) (refused bool, _ error) {
 			break
 		}
 		digest := m.GetBlob().GetDigest()
-		note := func(reason string) { j.doc.Note(m.GetRef(), filepath.Join(j.Dir, fileOf(digest)), reason) }
+		note := func(reason string) { j.note(m.GetRef(), filepath.Join(j.Dir, fileOf(digest)), reason) }
 		switch m.GetKind() {
 		case seedv1.ImportSeedResponse_KIND_IMPORTED:
-			j.doc.Copied.Add(m.GetBlob().GetSize())
+			count(&j.doc.Copied, m.GetBlob().GetSize())
 		case seedv1.ImportSeedResponse_KIND_DAMAGED:
 			note("the file is damaged: its content does not match its name")
 		case seedv1.ImportSeedResponse_KIND_REFUSED:
 			refused = true
-			j.doc.Note(m.GetRef(), digest, m.GetReason())
+			j.note(m.GetRef(), digest, m.GetReason())
 		case seedv1.ImportSeedResponse_KIND_READ:
 			if !digests.Valid(digest) || m.GetLength() < 0 || m.GetLength() > maxRead {
 				return refused, fmt.Errorf("the agent asks for %d bytes of %q, which is not valid", m.GetLength(), digest)

@@ -131,7 +131,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 		for i, raw := range batch {
 			n := need{raw: raw}
 			for _, h := range view.Sites {
-				if h.GetRegistryType() == "none" || h.GetGroup() != group && !grouppath.Below(h.GetGroup(), group) {
+				if h.GetRegistryType() == "none" || !grouppath.Within(h.GetGroup(), group) {
 					continue
 				}
 				switch s.SiteRef(view, h, names[i], raw).GetState() {
@@ -156,7 +156,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 func (s *Service) unknownGroup(group string) error {
 	view := s.Node.Health()
 	switch {
-	case group == s.Config.Group || grouppath.Below(s.Config.Group, group):
+	case grouppath.Within(s.Config.Group, group):
 		return status.Errorf(codes.InvalidArgument, "%s is not below group %s, which this agent belongs to; connect to an agent "+
 			"of a group above it", group, s.Config.Group)
 	case overview.FindSite(view, group) != nil:
