@@ -96,10 +96,11 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 	}
 	routed, reroute := context.WithCancelCause(fl.ctx)
 	defer reroute(nil)
-	if src.Upstream {
-		fl.mu.Lock()
-		fl.reroute = reroute
-		fl.mu.Unlock()
+	fl.mu.Lock()
+	fl.reroute = reroute
+	fl.mu.Unlock()
+	if len(fl.yield) > 0 {
+		return &localError{errRerouted}
 	}
 	g, ctx := errgroup.WithContext(routed)
 	d.wanted, d.drained = context.WithCancel(ctx)

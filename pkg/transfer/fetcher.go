@@ -302,7 +302,7 @@ func (f *Fetcher) SetBudget(b Budget) { f.link.setBudget(b) }
 func (f *Fetcher) Reroute() {
 	for _, fl := range f.allFlights() {
 		fl.mu.Lock()
-		if fl.reroute != nil {
+		if fl.reroute != nil && fl.source.Upstream {
 			fl.reroute(errRerouted)
 		}
 		fl.mu.Unlock()

@@ -34,6 +34,8 @@ func (fl *flight) rounds() error {
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
+		case errors.Is(err, errRerouted) && fl.yields():
+			return errYielded
 		case errors.Is(err, errRerouted):
 			continue
 		case !errors.As(err, &se):
@@ -41,9 +43,7 @@ func (fl *flight) rounds() error {
 		}
 		fl.setSource(Source{}, err)
 		if errors.Is(err, ErrLater) {
-			select {
-			case <-fl.started:
-			default:
+			if !fl.hasStarted() {
 				return errNothingYet
 			}
 			if err := fl.waitLater(); err != nil {

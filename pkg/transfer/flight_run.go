@@ -27,6 +27,7 @@ type flight struct {
 	started    chan struct{} // closed when content has begun to arrive
 	start      func()
 	done       chan struct{}
+	yield      chan struct{} // has a value while another flight asks for its space
 	have       atomic.Int64
 	upstream   atomic.Bool // content comes from outside the group
 	fromMember atomic.Bool // a member of the group is being asked
@@ -59,7 +60,7 @@ type flight struct {
 	gave    map[Source]int64
 	source  Source
 	lastErr error
-	reroute context.CancelCauseFunc // ends the download from outside the group; nil: there is none
+	reroute context.CancelCauseFunc // ends the download; nil: there is none
 }
 
 // content is what a flight writes to: a *store.Ingest or a *store.Window.
@@ -82,7 +83,7 @@ func newFlight(f *Fetcher, req Request) *flight {
 		f: f, digest: req.Digest, size: req.Size, since: time.Now(),
 		started: make(chan struct{}), done: make(chan struct{}), forgotten: make(chan struct{}),
 		reqs: []Request{req}, counts: make(map[Request]int),
-		gave: make(map[Source]int64), seen: f.had[req.Digest],
+		gave: make(map[Source]int64), seen: f.had[req.Digest], yield: make(chan struct{}, 1),
 	}
 	if fl.parts = f.unfinished[fl.claim()]; fl.parts == nil {
 		fl.parts = newAssembler(req.Size)
@@ -221,11 +222,17 @@ func (fl *flight) run() {
 func (fl *flight) fetch() error {
 	for {
 		err := fl.attempt()
-		if !errors.Is(err, errNothingYet) {
+		switch {
+		case errors.Is(err, errNothingYet):
+			fl.closeEmpty()
+			err = fl.waitLater()
+		case errors.Is(err, errYielded):
+			fl.closeEmpty()
+			err = fl.pause(yieldPause)
+		default:
 			return err
 		}
-		fl.closeEmpty()
-		if err := fl.waitLater(); err != nil {
+		if err != nil {
 			return err
 		}
 	}

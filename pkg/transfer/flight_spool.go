@@ -50,6 +50,9 @@ func (fl *flight) closeEmpty() {
 	if pin != nil {
 		pin.Close()
 	}
+	if in == nil { // it has only waited for a slot
+		return
+	}
 	if err := in.Close(); err != nil {
 		fl.f.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", err)
 	}

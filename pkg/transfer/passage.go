@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/store"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // The spool may be unable to hold a blob, because the blob is larger than the spool or other content needs
@@ -101,6 +102,7 @@ func (f *Fetcher) notePassed(digest string, front int64) {
 // openWindow waits for free space in the spool. The flight holds no slot meanwhile, because the flights that
 // use the space may need one to finish.
 func (fl *flight) openWindow() error {
+	asked := transferv1.Priority_PRIORITY_BACKLOG // the priority with which it has asked for space
 	for pause := busyPause; ; pause = min(2*pause, pauseMax) {
 		w, err := fl.f.cfg.Spool.Window(fl.digest, fl.size, fl.from)
 		if err == nil {
@@ -114,6 +116,10 @@ func (fl *flight) openWindow() error {
 			return err
 		}
 		fl.setSource(Source{}, err)
+		if p := fl.rank().Priority; p > asked {
+			asked, pause = p, busyPause
+			fl.askForSpace()
+		}
 		if err := fl.pause(pause); err != nil {
 			return err
 		}

@@ -285,7 +285,9 @@ func (t *turn) loosen() {
 		t.s.loose = map[*turn]bool{}
 	}
 	if t.recall != nil {
-		t.s.loose[t] = true
+		if t.s.loose[t] = true; t.rank().Priority > t.ranked.Priority { // it rose while the request was under way
+			t.recall()
+		}
 	}
 }
 

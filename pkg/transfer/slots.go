@@ -36,6 +36,9 @@ func (s *slots) acquire(fl *flight) (release func(), err error) {
 	select {
 	case <-mine.ready:
 		return release, nil
+	case <-fl.yield:
+		release()
+		return nil, errYielded
 	case <-fl.ctx.Done():
 		release()
 		return nil, context.Cause(fl.ctx)
