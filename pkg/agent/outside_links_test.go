@@ -111,3 +111,27 @@ func testLinkFigures(t *testing.T) {
 		t.Error("the city has sent samples, although they were not asked for")
 	}
 }
+
+// TestLinkEstimate: the estimate of a city follows the budget of its province, as far as the province lacks the content.
+func TestLinkEstimate(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"},
+			spec{name: "sz", group: "hq/gd/sz", extra: "limits: {download: 100Mbps}\n"})
+		hq := sites["hq"]
+		hq.treeSays("sz", "synced")
+		hq.applyBudget("{groups: [hq/gd], link: [{rate: 100kbps}]}", sites["gd"])
+		hq.push("app:1", image(mib, 1))
+		time.Sleep(5 * time.Second)
+		for _, top := range []string{"", "hq/gd/sz"} {
+			r, err := hq.admin.Links(t.Context(), &adminv1.LinksRequest{Group: top})
+			must(t, err)
+			city := r.GetLinks()[len(r.GetLinks())-1]
+			if len(city.GetBacklog()) != 1 {
+				t.Fatalf("the city's link is %v", city)
+			}
+			if eta := time.Until(city.GetBacklog()[0].GetDoneAt().AsTime()).Seconds(); eta < 70 || eta > 90 {
+				t.Errorf("the estimate below %q is %.0f s, want about 80", top, eta)
+			}
+		}
+	})
+}

@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/links"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 )
@@ -58,7 +61,14 @@ func (p *Parts) gatherLinks(ctx context.Context, actor, top string, req *adminv1
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
 			return c.Links(ctx, &adminv1.LinksRequest{Group: top, Here: group == p.Config.Group, Day: req.GetDay()})
 		})
-	r := p.Links.Merge(top, p.Node.Health().Groups, append([]*adminv1.LinksResponse{p.Links.Part(req)}, answers...), absent)
+	view, fetching := p.Node.Health(), map[string]bool{}
+	r := p.Links.Merge(top, view.Groups, append([]*adminv1.LinksResponse{p.Links.Part(req)}, answers...), absent)
+	for _, h := range view.Sites {
+		if h.GetBytesLeft() > 0 && view.Group(h.GetGroup()).GetCarrier() == h.GetSite() {
+			fetching[h.GetGroup()] = true
+		}
+	}
+	links.AddRoutes(r.Links, budgets.NewLimits(p.Node.Catalog(), p.Config.Group, view.Groups), fetching, time.Now())
 	overview.SortAbsent(r.Absent)
 	return r
 }

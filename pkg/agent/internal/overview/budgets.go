@@ -10,9 +10,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 )
 
-// fastLink is the capacity of a link whose own is not known, in bits per second. Estimates are then lower bounds.
-const fastLink = 1e12
-
 // addBudgets corrects the estimates of sites whose content a budget limits, and says which ones wait for it.
 func (o *Overview) addBudgets(groups []*adminv1.TreeGroup, reports []*treev1.GroupHealth) {
 	limits, now := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports), time.Now()
@@ -31,7 +28,7 @@ func (o *Overview) addBudgets(groups []*adminv1.TreeGroup, reports []*treev1.Gro
 		all := route.Schedules()
 		g.EtaSeconds = 0
 		for _, m := range g.GetMembers() {
-			capacity := int64(fastLink)
+			capacity := int64(budgets.FastLink)
 			if rate := 8 * m.GetRate(); rate > 0 && (all.At(now) < 0 || rate < all.At(now)/2) {
 				capacity = rate // the link itself is the limit
 			}
