@@ -104,7 +104,8 @@ func TestSign_AllFields(t *testing.T) {
 	t.Parallel()
 	d, s := document(1, 'k'), trust.NewSigner(key('k'))
 	unsigned := map[protoreflect.Name]bool{"signature": true, "traceparent": true, "removal_traceparent": true,
-		"lifecycle": true, "people": true} // headquarters sends no people
+		"lifecycle": true, "people": true, // headquarters sends no people
+		"budgets": true} // older agents verify the table, and would refuse a signature that covers them
 	rec, at := record(), timestamppb.New(now)
 	rec.Lifecycle = &catalogv1.Lifecycle{OrderedAt: at, ExpiredAt: at, Purged: []string{"sha256:0"}, PinnedUntil: at,
 		Indexes: []*catalogv1.Index{{Digest: "0", Children: []string{"1"}}}, UrgentUntil: at}

@@ -149,6 +149,7 @@ const zh = [
   ["%s stops %s, and no time of the week lets content pass", "{0} 暂停了{1}，且一周内没有允许传输内容的时段"],
   ["%s stops %s, so content waits for %s", "{0} 暂停了{1}，内容等到 {2} 再传输"],
   ["waits for a budget: %s", "等待带宽预算：{0}"],
+  ["%s imported %s with %s from a disk", "{0} 从磁盘导入了 {1}，共 {2}"],
   ["its rate is %s until %s, set by %s", "其速率为 {0}，至 {1}，由 {2} 设置"],
   ["in spite of the freeze %s", "不受冻结限制：{0}"],
   ["%s, except for images that were rolled back: %s", "{0}，已回退的镜像除外：{1}"],
