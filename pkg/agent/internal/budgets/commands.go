@@ -81,6 +81,9 @@ func (c *Commands) Override(
 	if c.Config.Headquarters() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has no link to a parent; name a group below it", group)
 	}
+	if !c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) { // an older root would not know the change
+		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
+	}
 	if o = proto.CloneOf(o); o != nil {
 		o.By = actor
 	}
