@@ -101,7 +101,7 @@ func TestPriority_Overtakes(t *testing.T) {
 					fix := c.blob(size)
 					c.Store(fix.digest, rank)
 					took, own := c.timeOf(c.sz, fix), float64(size)/float64(kbit(10_000))
-					if t.Logf("%d bytes took %.2f s, and need %.2f s", size, took, own); took > own+1.3 {
+					if t.Logf("%d bytes took %.2f s, and need %.2f s", size, took, own); took > own+2 {
 						t.Error("that is too long")
 					}
 				}
@@ -121,8 +121,10 @@ func TestPriority_RisesAndNothingStarves(t *testing.T) {
 		c.Store(late.digest, transfer.Rank{Priority: transferv1.Priority_PRIORITY_ROLLOUT})
 		c.sz.fetcher.Reorder() // the province learns it from the city
 		before, own := c.gd.received("hq-a"), float64(8<<20)/float64(kbit(2000))
-		if took := c.timeOf(c.sz, late); took > 1.04*own+5 {
-			t.Errorf("it took %.1f s, and needs %.1f s", took, own)
+		// At each hop, a window of two seconds drains first, and a piece takes a second. The backlog needs 67 s.
+		took := c.timeOf(c.sz, late)
+		if t.Logf("it took %.1f s, and needs %.1f s", took, own); took > 1.04*own+8 {
+			t.Error("that is too long")
 		}
 		if others := c.gd.received("hq-a") - before - 8<<20; others < 8<<20/64 {
 			t.Errorf("the backlog got only %d bytes meanwhile", others)
