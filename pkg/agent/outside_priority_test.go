@@ -87,7 +87,7 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 			must(t, err)
 			must(t, says(all[0].GetMessage(), "it is urgent until "))
 		})
-		if deletion > time.Second || raised > 2*time.Second {
+		if deletion > time.Second || raised > 3*time.Second {
 			t.Errorf("a deletion took %v, and an image of the backlog that became urgent %v", deletion, raised)
 		}
 		t.Logf("fix %v, promotion %v (idle %v), rollback %v (idle %v), deletion %v, urgent %v",

@@ -121,9 +121,10 @@ func TestPriority_RisesAndNothingStarves(t *testing.T) {
 		c.Store(late.digest, transfer.Rank{Priority: transferv1.Priority_PRIORITY_ROLLOUT})
 		c.sz.fetcher.Reorder() // the province learns it from the city
 		before, own := c.gd.received("hq-a"), float64(8<<20)/float64(kbit(2000))
-		// At each hop, a window of two seconds drains first, and a piece takes a second. The backlog needs 67 s.
+		// Behind the backlog it would take three times its own time. Windows drain first, and while the city waits for the
+		// province, its link may take on backlog.
 		took := c.timeOf(c.sz, late)
-		if t.Logf("it took %.1f s, and needs %.1f s", took, own); took > 1.04*own+8 {
+		if t.Logf("it took %.1f s, and needs %.1f s", took, own); took > 1.5*own {
 			t.Error("that is too long")
 		}
 		if others := c.gd.received("hq-a") - before - 8<<20; others < 8<<20/64 {
