@@ -165,13 +165,16 @@ func TestBudget_Stop(t *testing.T) {
 		hq.applyBudget(`{selector: {matchLabels: {link: metered}}, timezone: Asia/Shanghai, urgentExceeds: true,
 			link: [{from: "08:00", to: "19:00", rate: 0}]}`, gd, sz) // it is 08:00 there
 		digest := hq.push("dev/app:1", image(mib/4, 1))
-		hq.where("dev/app:1", "sz", inState("delivering"))
+		hq.where("dev/app:1", "sz", inState("waiting"))
 		const waits = "budget offices stops the link to hq/gd, so content waits for 19:00 Asia/Shanghai"
-		eventually(t, "why names the budget", func() error {
-			why, err := hq.admin.Why(ctx, &adminv1.WhyRequest{Ref: "dev/app:1", Site: "sz"})
-			return errors.Join(err, says(why.GetCause(), "budget"), says(why.GetAnswer(), waits),
-				says(why.GetMend(), "budget override hq/gd "))
-		})
+		for _, at := range []*site{hq, sz} { // the city knows neither the labels nor the overrides of its province
+			eventually(t, "why and where name the budget at "+at.name, func() error {
+				why, err := at.admin.Why(ctx, &adminv1.WhyRequest{Ref: "dev/app:1", Site: "sz"})
+				where, werr := receiveAll[adminv1.WhereResponse](at.admin.Where(ctx, &adminv1.WhereRequest{Ref: "dev/app:1"}))
+				return errors.Join(err, werr, says(why.GetCause(), "budget"), says(why.GetAnswer(), waits),
+					says(why.GetMend(), "budget override hq/gd "), says(fmt.Sprint(where), waits))
+			})
+		}
 
 		promote := &adminv1.StartRolloutRequest{Refs: []string{"dev/app:1"}, To: "prod/app", DryRun: true,
 			Plan: []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\n" +

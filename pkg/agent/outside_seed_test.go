@@ -155,6 +155,45 @@ func testSeed(t *testing.T) {
 	}
 }
 
+// TestSeed_PastStoppedImages: members and cities get the images of a disk, although more images of the same class and size
+// wait for the stopped link than there are places and slots. The waiting costs the city's link little.
+func TestSeed_PastStoppedImages(t *testing.T) { outside(t, testSeedPastStoppedImages) }
+
+func testSeedPastStoppedImages(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
+		spec{name: "sz", group: "hq/gd/sz"})
+	hq, disk, images := sites["hq"], seedDisk{}, map[string]string{}
+	hq.stopLink("hq/gd")
+	for i := range 48 {
+		img, ref := image(100, 1), fmt.Sprintf("app/web-%d:1", i)
+		if images[ref] = hq.push(ref, img); i >= 36 {
+			for _, b := range img.Blobs {
+				disk[registry.DigestOf(b)] = b
+			}
+		}
+	}
+	time.Sleep(2 * time.Minute)
+	link := hq.world.Link("hq/gd", "hq/gd/sz")
+	before := link.Forward.Bytes() + link.Back.Bytes()
+	time.Sleep(5 * time.Minute)
+	if n := link.Forward.Bytes() + link.Back.Bytes() - before; n > 60_000 {
+		t.Errorf("the link to the city carried %d bytes in five minutes", n)
+	}
+	sites["gd-a"].importSeed(disk)
+	time.Sleep(30 * time.Second)
+	for i := 36; i < 48; i++ {
+		for _, name := range []string{"gd-a", "gd-b", "sz"} {
+			sites[name].shows(fmt.Sprintf("app/web-%d:1", i), images[fmt.Sprintf("app/web-%d:1", i)])
+		}
+	}
+	_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{})
+	must(t, err)
+	time.Sleep(30 * time.Second)
+	for ref, digest := range images {
+		sites["sz"].shows(ref, digest)
+	}
+}
+
 // TestSeed_WhatIsLacking: an export has what the group or a group below it would fetch, and nothing else. An import of it
 // leaves nothing to fetch, also if more deliveries wait than there are workers.
 func TestSeed_WhatIsLacking(t *testing.T) { outside(t, testSeedWhatIsLacking) }

@@ -91,7 +91,8 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
 	a.transfer, err = server.Transfer(transfer.ServerConfig{Upload: a.upload, Logger: a.Logger, Registerer: a.Metrics})
 	a.throttle = &budgets.Throttle{
-		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report, Logger: a.Logger,
+		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
+		Unpark: a.Queue.Unpark, Logger: a.Logger,
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,6 +62,9 @@ func toStatus(err error) error {
 	if older := OlderVersionOf(err); older != nil {
 		return older.status()
 	}
+	if stop, ok := StopOf(err); ok {
+		return stop.status()
+	}
 	switch {
 	case errors.Is(err, ErrSize):
 		return sizeStatus(err)
@@ -109,8 +113,8 @@ func fromStatus(err error) error {
 	if err == nil {
 		return nil
 	}
-	if older := fromOlder(err); older != nil {
-		return older
+	if known := cmp.Or(fromOlder(err), fromStop(err)); known != nil {
+		return known
 	}
 	var sentinel error
 	switch status.Code(err) {

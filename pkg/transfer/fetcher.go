@@ -101,9 +101,10 @@ type Fetcher struct {
 	closed  bool
 	flights map[string]*flight // by digest, until they have ended
 	// Digests committed by this process, to count what was evicted and fetched again; bounded.
-	had    map[string]bool
-	passed map[string]int64 // how much of each blob came through windows, to count what came again; bounded
-	relays relays
+	had      map[string]bool
+	passed   map[string]int64 // how much of each blob came through windows, to count what came again; bounded
+	relays   relays
+	imported time.Time
 	// The unfinished pieces of flights that have failed, for the next attempt; bounded.
 	unfinished map[claim]*assembler
 }

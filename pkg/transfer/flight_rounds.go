@@ -42,6 +42,9 @@ func (fl *flight) rounds() error {
 			return err
 		}
 		fl.setSource(Source{}, err)
+		if stop, ok := StopOf(err); ok && !(fl.passing && fl.hasStarted()) { // a window would lose its content
+			return fl.f.withImport(stop)
+		}
 		if errors.Is(err, ErrLater) {
 			if !fl.hasStarted() {
 				return errNothingYet
@@ -118,6 +121,9 @@ func (fl *flight) round(req Request) error {
 				return err
 			}
 			all.add(src, failed.err)
+		}
+		if _, stopped := StopOf(all); stopped {
+			break // the content is not lost
 		}
 	}
 	return all

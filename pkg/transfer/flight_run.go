@@ -187,7 +187,7 @@ func (fl *flight) run() {
 		fl.have.Store(fl.size)
 		fl.f.metrics.duration.Observe(time.Since(fl.since).Seconds())
 		fl.f.remember(fl.digest)
-	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), NoPlace(err):
+	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), NoPlace(err), errors.Is(err, ErrLater):
 		result = "cancelled"
 	default:
 		result = "failed"

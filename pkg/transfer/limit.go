@@ -17,6 +17,8 @@ type Budget struct {
 	Rate int64
 	// UrgentExceeds means that the rate does not apply to urgent content.
 	UrgentExceeds bool
+	// Stop is the error for content at a rate of 0. If it is not set, the content waits.
+	Stop StoppedError
 }
 
 // payloadShare is the part of the bytes on a wire that is content, if its packets have 1,500 bytes.

@@ -50,6 +50,7 @@ type turn struct {
 	wish
 	s     *scheduler
 	ready chan struct{}
+	err   error // why it was refused; set before ready is closed
 
 	// The following fields are guarded by scheduler.mu.
 	ranked  Rank  // at the last grant while it waited
@@ -60,13 +61,13 @@ type turn struct {
 	overdue *time.Timer
 }
 
-// take waits for the turn of a request. The caller must end it.
+// take waits for the turn of a request. Without an error, the caller must end it.
 func (s *scheduler) take(ctx context.Context, w wish) (*turn, error) {
 	t := &turn{wish: w, s: s, ready: make(chan struct{})}
 	s.change(func() { s.waiting = append(s.waiting, t) })
 	select {
 	case <-t.ready:
-		return t, nil
+		return t, t.err
 	case <-ctx.Done():
 		t.end()
 		return nil, context.Cause(ctx)
@@ -87,6 +88,9 @@ func (s *scheduler) change(fn func()) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
+	if s.budget.Stop.Reason != "" {
+		s.waiting = slices.DeleteFunc(s.waiting, s.refuse)
+	}
 	now := time.Now()
 	for len(s.waiting) > 0 && s.grant(now) {
 	}
@@ -97,6 +101,16 @@ func (s *scheduler) change(fn func()) {
 	if d := cmp.Or(min(s.configured.delay(now), configuredPoll), s.allowed.delay(now)); d > 0 && d != never {
 		s.timer = time.AfterFunc(d, func() { s.change(func() {}) })
 	}
+}
+
+// refuse ends a turn that the budget stops, and reports whether it did.
+func (s *scheduler) refuse(t *turn) bool {
+	if t.ranked = t.rank(); !s.budgets(t) {
+		return false
+	}
+	t.err = s.budget.Stop
+	close(t.ready)
+	return true
 }
 
 // grant begins the next turn, if there is one that can.

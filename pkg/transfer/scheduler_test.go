@@ -187,6 +187,31 @@ func TestBudget_Urgent(t *testing.T) {
 	}
 }
 
+// A stop ends the flights of all sites below it, also those that have begun, and says when it ends.
+func TestBudget_Stop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChain(t, kbit(8000))
+		b := c.blob(8 << 20)
+		flight, err := c.sz.fetcher.Fetch(t.Context(), b.request())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer flight.Release()
+		time.Sleep(3 * time.Second)
+		want := transfer.StoppedError{Reason: "it is day", Fix: "wait", Until: time.Now().Add(time.Hour)}
+		c.gd.fetcher.SetBudget(transfer.Budget{Limited: true, Stop: want})
+		err = flight.Wait(t.Context())
+		got, _ := transfer.StopOf(err)
+		if got.Reason != want.Reason || got.Fix != want.Fix || got.Until.Sub(want.Until).Abs() > time.Second {
+			t.Errorf("the flight of the city ends with %v, until %v", err, got.Until)
+		}
+		c.gd.fetcher.SetBudget(transfer.Budget{})
+		if c.timeOf(c.sz, b); c.gd.received("hq-a") > 8<<20+4096 || c.sz.received("gd-a") > 8<<20+4096 {
+			t.Errorf("the links carried %d and %d bytes", c.gd.received("hq-a"), c.sz.received("gd-a"))
+		}
+	})
+}
+
 // Requests that wait at the parent when a budget begins bring nothing later.
 func TestBudget_RecallsRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 // serve sends the requested range.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
-	if out.below && s.link.stopped() { // for hours, perhaps, so nothing is opened before
+	if out.below && s.link.stopped() { // so that nothing is fetched for a request that is refused
 		stop := s.reportWaiting(ctx, req, out)
 		err := out.waitForTurn(ctx, req.GetOffset(), 0)
 		if stop(); err != nil {

@@ -180,7 +180,11 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	p.timer = time.AfterFunc(s.cfg.SlowReader, once)
 	p.timer.Stop()
 	done := make(chan error, 1)
-	go func() { done <- s.serve(ctx, req, end, p) }()
+	go func() {
+		err := s.serve(ctx, req, end, p)
+		s.delayOlder(ctx, p, err)
+		done <- err
+	}()
 	select {
 	case err := <-done:
 		return err

@@ -52,6 +52,7 @@ type Throttle struct {
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
 	Report  work.Nudge // set when Sending changes
+	Unpark  func()     // called when content that was stopped may be able to come
 	Logger  *slog.Logger
 
 	sending atomic.Bool
@@ -59,7 +60,9 @@ type Throttle struct {
 	// Only Hold and then Run use the rest.
 	began       time.Time
 	link, total int64 // the rates that were applied last
-	rerouted    bool  // this site leaves a limited link to the carrier
+	stop        transfer.StoppedError
+	exceeds     bool
+	rerouted    bool // this site leaves a limited link to the carrier
 }
 
 // Sending reports whether this site takes a share of the total for the group's children now.
@@ -110,17 +113,22 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 			budget.FormatRate(total))
 	}
 	sleep := longestSleep
+	b := t.transferBudget(now, g, false, 1)
 	if next := g.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
 		if falls := budget.Lower(link, g.Link.At(next)) != link; falls && next.Sub(now) <= drainTime {
-			link = 0
+			b = transfer.Budget{Limited: true, UrgentExceeds: g.UrgentExceeds}
 		} else if falls {
 			sleep = min(sleep, next.Sub(now)-drainTime)
 		}
 	}
-	t.Fetcher.SetBudget(transferBudget(link, 1, g))
+	t.Fetcher.SetBudget(b)
+	if b.Stop != t.stop || b.UrgentExceeds != t.exceeds {
+		t.stop, t.exceeds = b.Stop, b.UrgentExceeds
+		t.Unpark()
+	}
 	// A former carrier would finish its blobs at the full rate, beside the new one.
-	leaves := link != budget.Unlimited && roster.Carrier != "" && !roster.IsCarrier
+	leaves := b.Limited && roster.Carrier != "" && !roster.IsCarrier
 	if leaves && !t.rerouted {
 		t.Fetcher.Reroute()
 	}
@@ -137,7 +145,7 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 	if !slices.Contains(roster.Senders, t.Config.Site) {
 		senders++
 	}
-	t.Server.SetBudget(transferBudget(total, senders, g))
+	t.Server.SetBudget(t.transferBudget(now, g, true, senders))
 	sleep, sending := longestSleep, false
 	if total > 0 {
 		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
@@ -149,10 +157,19 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 	return sleep
 }
 
-// transferBudget returns one of some equal shares of a rate.
-func transferBudget(rate, shares int64, g budget.Group) transfer.Budget {
-	if rate == budget.Unlimited {
+// transferBudget returns one of some equal shares of the rate of the group's link, or of the total for its children.
+func (t *Throttle) transferBudget(now time.Time, g budget.Group, total bool, shares int64) transfer.Budget {
+	l := Limit{g.Link, t.Config.Group, g.Name, total, g.UrgentExceeds}
+	if total {
+		l.Schedule = g.Children
+	}
+	why, stops := Route{l}.Explain(now)
+	if why == nil {
 		return transfer.Budget{}
 	}
-	return transfer.Budget{Limited: true, Rate: (rate + 8*shares - 1) / (8 * shares), UrgentExceeds: g.UrgentExceeds}
+	b := transfer.Budget{Limited: true, Rate: (l.At(now) + 8*shares - 1) / (8 * shares), UrgentExceeds: g.UrgentExceeds}
+	if stops {
+		b.Stop = transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Until: l.Next(now).UTC()}
+	}
+	return b
 }

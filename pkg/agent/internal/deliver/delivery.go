@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -146,18 +147,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		work.ClaimPlace(ctx, priority, plan.BytesToFetch)
 	}
 	for _, stage := range plan.Stages {
-		g, gctx := errgroup.WithContext(ctx)
-		g.SetLimit(work.ParallelSteps)
-		for _, step := range stage {
-			g.Go(func() error {
-				err := d.step(gctx, step)
-				if err == nil {
-					d.site.Refs.ClearRefused(d.ref)
-				}
-				return err
-			})
-		}
-		if err := g.Wait(); err != nil {
+		if err := d.runStage(ctx, stage); err != nil {
 			return err
 		}
 		if err := d.listReferrers(ctx); err != nil {
@@ -165,6 +155,28 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// runStage runs some steps at once. A blob behind a stopped link does not end the others, which may come from nearby.
+func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
+	stops := make([]error, len(stage))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(work.ParallelSteps)
+	for i, step := range stage {
+		g.Go(func() error {
+			err := d.step(ctx, step)
+			if err == nil {
+				d.site.Refs.ClearRefused(d.ref)
+			} else if _, stopped := transfer.StopOf(err); stopped {
+				stops[i], err = err, nil
+			}
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return cmp.Or(stops...)
 }
 
 // plan lists what the repository still needs, from what this site remembers of it.

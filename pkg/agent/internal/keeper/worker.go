@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // standbyPoll bounds the time between two checks of what another member of the shared storage has done.
@@ -27,9 +28,15 @@ func (k *Keeper) Work(ctx context.Context) {
 			k.Queue.Done(key, 0)
 			return
 		}
+		ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 		if errors.Is(err, causes.ErrNoPlace) {
-			k.Refs.AwaitPlace(catalog.Ref{Repository: key.Repository, Tag: key.Tag})
+			k.Refs.AwaitPlace(ref)
 			k.Queue.AwaitPlace(key)
+			return
+		}
+		if stop, ok := transfer.StopOf(err); ok {
+			k.Refs.AwaitLink(ref, causes.New(causes.CauseBudget, stop.Reason, stop.Fix))
+			k.Queue.Park(key, stop.Until, stop.Imported)
 			return
 		}
 		if wait, firm := k.retryAfter(key, err); firm {

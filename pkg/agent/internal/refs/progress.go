@@ -121,6 +121,15 @@ func (t *Table) AwaitPlace(ref catalog.Ref) {
 	})
 }
 
+// AwaitLink moves a ref back to Waiting, because a link is stopped. It keeps its bytes that are left, and stays in line.
+func (t *Table) AwaitLink(ref catalog.Ref, why *treev1.Trouble) {
+	t.amend(ref, func(p *treev1.PendingRef) {
+		if p.State == Delivering {
+			p.State, p.Reason, p.Trouble, p.Attempts = Waiting, why.GetSummary(), why, 0
+		}
+	})
+}
+
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 	t.amend(ref, func(p *treev1.PendingRef) { p.BytesLeft = n })

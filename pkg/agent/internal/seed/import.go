@@ -48,6 +48,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 	}
 	im := &session{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
 	defer func() {
+		s.Content.Fetcher.NoteImport()
 		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", caller(ctx),
 			phrase.Count(im.blobs, "blob"), phrase.Bytes(im.bytes)))
 	}()

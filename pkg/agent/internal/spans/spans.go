@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // Names of spans. Each is explained in docs/monitoring.md.
@@ -126,7 +127,7 @@ func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref
 	switch {
 	case !span.Recorded(), err == nil:
 	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrInLine), errors.Is(err, causes.ErrNoPlace),
-		errors.Is(context.Cause(ctx), causes.ErrUnkept):
+		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrUnkept):
 		span.Text(tracing.Outcome, outcomeSuperseded)
 	case ctx.Err() != nil:
 		span.Text(tracing.Outcome, outcomeStopped)

@@ -78,14 +78,16 @@ type Queue struct {
 	failed   map[Key]int
 	wake     chan struct{}
 	ended    chan struct{} // closed when work on some key ends; nil while nobody waits for that
+	parking  parking
 	stopped  bool
 }
 
 // waiting is the wait of a key. Hurry does not end a firm one, which somebody asked for.
 type waiting struct {
 	*time.Timer
-	firm bool
-	why  Cause
+	firm   bool
+	parked bool // see park.go
+	why    Cause
 }
 
 // NewQueue returns an empty queue.
@@ -185,8 +187,8 @@ func (q *Queue) signal() {
 }
 
 // Serve calls handle for each key, in a goroutine of its own and for up to limit keys of a priority at once. An empty
-// queue thus costs no goroutines. handle must call Done, Postpone or AwaitPlace. Serve returns when ctx and all calls
-// have ended.
+// queue thus costs no goroutines. handle must call Done, Postpone, AwaitPlace or Park. Serve returns when ctx and all
+// calls have ended.
 func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
 	q.mu.Lock()
 	q.lines.workers = limit
@@ -312,6 +314,9 @@ func (q *Queue) end(k Key, wait time.Duration, firm bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	why := q.release(k).why
+	if k == q.parking.probe {
+		q.unpark()
+	}
 	again, added := q.again[k]
 	delete(q.again, k)
 	if wait > 0 {
@@ -386,6 +391,7 @@ func (q *Queue) Stop() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.stopped = true
+	q.parking.stop()
 	for k, t := range q.timers {
 		t.Stop()
 		delete(q.timers, k)

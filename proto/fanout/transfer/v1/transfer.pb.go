@@ -916,6 +916,79 @@ func (x *OlderVersion) GetKind() string {
 	return ""
 }
 
+// Stop is a detail of a status. It means that a budget stops a link that the content must cross.
+type Stop struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// reason names the budget and the link.
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// fix says how a person can lift the stop.
+	Fix string `protobuf:"bytes,2,opt,name=fix,proto3" json:"fix,omitempty"`
+	// seconds is how long the stop lasts, unless somebody lifts it. 0: it has no end.
+	Seconds float64 `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	// imported is how many seconds ago a site between that link and the caller got content from a disk. 0: none did.
+	Imported      float64 `protobuf:"fixed64,4,opt,name=imported,proto3" json:"imported,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stop) Reset() {
+	*x = Stop{}
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stop) ProtoMessage() {}
+
+func (x *Stop) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stop.ProtoReflect.Descriptor instead.
+func (*Stop) Descriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Stop) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Stop) GetFix() string {
+	if x != nil {
+		return x.Fix
+	}
+	return ""
+}
+
+func (x *Stop) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *Stop) GetImported() float64 {
+	if x != nil {
+		return x.Imported
+	}
+	return 0
+}
+
 var File_fanout_transfer_v1_transfer_proto protoreflect.FileDescriptor
 
 const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
@@ -984,7 +1057,12 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\acontent\x18\x03 \x01(\fR\acontent\"6\n" +
 	"\fOlderVersion\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind*x\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"f\n" +
+	"\x04Stop\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x10\n" +
+	"\x03fix\x18\x02 \x01(\tR\x03fix\x12\x18\n" +
+	"\aseconds\x18\x03 \x01(\x01R\aseconds\x12\x1a\n" +
+	"\bimported\x18\x04 \x01(\x01R\bimported*x\n" +
 	"\bPriority\x12\x18\n" +
 	"\x14PRIORITY_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10PRIORITY_BACKLOG\x10\x01\x12\x11\n" +
@@ -1010,7 +1088,7 @@ func file_fanout_transfer_v1_transfer_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_transfer_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_fanout_transfer_v1_transfer_proto_goTypes = []any{
 	(Priority)(0),                   // 0: fanout.transfer.v1.Priority
 	(*Purpose)(nil),                 // 1: fanout.transfer.v1.Purpose
@@ -1025,7 +1103,8 @@ var file_fanout_transfer_v1_transfer_proto_goTypes = []any{
 	(*DescribeProjectResponse)(nil), // 10: fanout.transfer.v1.DescribeProjectResponse
 	(*Manifest)(nil),                // 11: fanout.transfer.v1.Manifest
 	(*OlderVersion)(nil),            // 12: fanout.transfer.v1.OlderVersion
-	nil,                             // 13: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	(*Stop)(nil),                    // 13: fanout.transfer.v1.Stop
+	nil,                             // 14: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
 }
 var file_fanout_transfer_v1_transfer_proto_depIdxs = []int32{
 	2,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
@@ -1037,7 +1116,7 @@ var file_fanout_transfer_v1_transfer_proto_depIdxs = []int32{
 	1,  // 6: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
 	11, // 7: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
 	2,  // 8: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
-	13, // 9: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	14, // 9: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
 	3,  // 10: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
 	5,  // 11: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
 	7,  // 12: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
@@ -1064,7 +1143,7 @@ func file_fanout_transfer_v1_transfer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_transfer_v1_transfer_proto_rawDesc), len(file_fanout_transfer_v1_transfer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

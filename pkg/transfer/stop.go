@@ -1,0 +1,98 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
+
+// StoppedError means that a budget stops a link that the content must cross, at this site or further up. That may last
+// for hours, so a flight ends with it, and leaves its slot and its space to content that can come. It is an ErrLater.
+type StoppedError struct {
+	Reason, Fix string
+	Until       time.Time // zero: the stop has no end
+	// Imported is when a site on this side of the link last got content from a disk. Other content may thus be able to come.
+	Imported time.Time
+}
+
+func (e StoppedError) Error() string { return e.Reason }
+
+// Unwrap returns ErrLater.
+func (e StoppedError) Unwrap() error { return ErrLater }
+
+// StopOf returns the StoppedError in an error chain, also if only one of several sources returned it.
+func StopOf(err error) (stop StoppedError, found bool) {
+	if all := new(SourcesError); errors.As(err, &all) {
+		err = errors.Join(all.Errs...)
+	}
+	return stop, errors.As(err, &stop)
+}
+
+// status returns the error for a caller. Earlier versions read it as ErrLater.
+func (e StoppedError) status() error {
+	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix}
+	if !e.Until.IsZero() {
+		detail.Seconds = max(time.Until(e.Until), time.Millisecond).Seconds()
+	}
+	if !e.Imported.IsZero() {
+		detail.Imported = max(time.Since(e.Imported), time.Millisecond).Seconds()
+	}
+	st := status.Convert(laterStatus(e))
+	if with, err := st.WithDetails(detail); err == nil {
+		st = with
+	}
+	return st.Err()
+}
+
+// fromStop is the inverse of status. It returns nil for any other error.
+func fromStop(err error) error {
+	const longestText = 1000
+	for _, d := range status.Convert(err).Details() {
+		if detail, ok := d.(*transferv1.Stop); ok && len(detail.GetReason())+len(detail.GetFix()) <= longestText {
+			return StoppedError{
+				Reason: detail.GetReason(), Fix: detail.GetFix(),
+				Until: fromNow(detail.GetSeconds(), time.Second), Imported: fromNow(detail.GetImported(), -time.Second),
+			}
+		}
+	}
+	return nil
+}
+
+// fromNow returns the time after n units, or zero if n is not set or absurd.
+func fromNow(n float64, unit time.Duration) time.Time {
+	if n > 0 && n < 1e8 {
+		return time.Now().Add(time.Duration(n * float64(unit)))
+	}
+	return time.Time{}
+}
+
+// NoteImport records that this site has got content from a disk: see StoppedError.Imported.
+func (f *Fetcher) NoteImport() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.imported = time.Now()
+}
+
+// withImport adds this site's last import to a stop.
+func (f *Fetcher) withImport(stop StoppedError) StoppedError {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.imported.After(stop.Imported) {
+		stop.Imported = f.imported
+	}
+	return stop
+}
+
+// delayOlder holds back the news of a stop from an earlier version, which would ask again every two seconds.
+func (s *Server) delayOlder(ctx context.Context, out *sender, err error) {
+	if _, stopped := StopOf(err); stopped && out.req.GetPriority() == transferv1.Priority_PRIORITY_UNSPECIFIED {
+		out.held.Store(true)
+		defer s.reportWaiting(ctx, out.req, out)()
+		_ = wait.For(ctx, 2*nextWaiting)
+	}
+}
