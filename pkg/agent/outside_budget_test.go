@@ -154,6 +154,29 @@ func TestBudget_Total(t *testing.T) {
 	})
 }
 
+// TestBudget_UrgentAfterStop: when urgent content may pass a stop further up, a city finds that out soon, among many
+// images that still wait.
+func TestBudget_UrgentAfterStop(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
+		hq, gd, sz := sites["hq"], sites["gd"], sites["sz"]
+		hq.applyBudget("{groups: [hq/gd], link: [{rate: 0}]}", gd)
+		for i := range 20 {
+			hq.push(fmt.Sprintf("app/web:%d", i), image(100, 1))
+		}
+		fix := hq.push("app/web:fix", image(100, 1))
+		_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:fix", Urgent: true})
+		must(t, err)
+		time.Sleep(70 * time.Second)
+		hq.applyBudget("{groups: [hq/gd], urgentExceeds: true, link: [{rate: 0}]}", gd)
+		time.Sleep(time.Second)
+		if sz.gone("app/web:fix") == nil {
+			t.Error("the city lacks the fix")
+		}
+		sz.shows("app/web:fix", fix)
+	})
+}
+
 // TestBudget_Stop: a stop further up is explained, fails no rollout, and can be overridden without headquarters.
 // Rollbacks and urgent content pass it.
 func TestBudget_Stop(t *testing.T) {

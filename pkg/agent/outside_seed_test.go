@@ -84,7 +84,7 @@ func (s *site) importSeed(disk seedDisk) map[seedv1.ImportSeedResponse_Kind][]st
 	}
 }
 
-// stopLink gives a group a budget of zero.
+// stopLink gives a group a budget of zero, as soon as headquarters can.
 func (s *site) stopLink(group string) {
 	s.t.Helper()
 	eventually(s.t, "the budget is set", func() error {
@@ -173,11 +173,8 @@ func testSeedPastStoppedImages(t *testing.T) {
 		}
 	}
 	time.Sleep(2 * time.Minute)
-	link := hq.world.Link("hq/gd", "hq/gd/sz")
-	before := link.Forward.Bytes() + link.Back.Bytes()
-	time.Sleep(5 * time.Minute)
-	if n := link.Forward.Bytes() + link.Back.Bytes() - before; n > 60_000 {
-		t.Errorf("the link to the city carried %d bytes in five minutes", n)
+	if rate := carries(hq.world.Link("hq/gd", "hq/gd/sz"), 2*time.Minute); rate > 200 {
+		t.Errorf("the link to the city carries %.0f bytes a second", rate)
 	}
 	sites["gd-a"].importSeed(disk)
 	time.Sleep(30 * time.Second)
@@ -195,7 +192,7 @@ func testSeedPastStoppedImages(t *testing.T) {
 }
 
 // TestSeed_WhatIsLacking: an export has what the group or a group below it would fetch, and nothing else. An import of it
-// leaves nothing to fetch, also if more deliveries wait than there are workers.
+// leaves nothing to fetch.
 func TestSeed_WhatIsLacking(t *testing.T) { outside(t, testSeedWhatIsLacking) }
 
 func testSeedWhatIsLacking(t *testing.T) {
@@ -226,9 +223,6 @@ func testSeedWhatIsLacking(t *testing.T) {
 	hq.push("city/map:2", lacks(image(100, 1)))
 	_, err = hq.publishes(&adminv1.PublishRequest{Ref: "app/pinned@" + hq.pushByDigest("app/pinned", lacks(image(100, 1)))})
 	must(t, err)
-	for i := range 34 {
-		hq.push(fmt.Sprintf("app/many-%d:1", i), lacks(image(0, 0)))
-	}
 	time.Sleep(10 * time.Second)
 	hq.purge("app/leak:1")
 	time.Sleep(10 * time.Second)

@@ -202,6 +202,7 @@ func testPromoteHeadquartersAlone(t *testing.T) {
 		{"app/d:1", "app/d:1", "", true},
 	} {
 		hq.push(c.pushed)
+		time.Sleep(5 * time.Second) // a pattern finds only what is published
 		r, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{c.promoted}, As: "live",
 			Plan: planOf("{name: one, groups: [hq]" + c.gates + "}")})
 		warnings := strings.Join(r.GetWarnings(), "; ")

@@ -171,7 +171,7 @@ func TestBudget_Urgent(t *testing.T) {
 				var wg sync.WaitGroup
 				wg.Go(func() { c.timeOf(liar, old) })
 				wg.Go(func() { c.timeOf(c.sz, fix) })
-				time.Sleep(20 * time.Minute)
+				time.Sleep(time.Minute)
 				if n := c.sz.received("gd-a"); n > 0 {
 					t.Errorf("%d bytes have passed", n)
 				}

@@ -11,8 +11,8 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// StoppedError means that a budget stops a link that the content must cross, at this site or further up. That may last
-// for hours, so a flight ends with it, and leaves its slot and its space to content that can come. It is an ErrLater.
+// StoppedError means that a budget stops a link that the content must cross, at this site or further up. It ends
+// a flight, and is an ErrLater.
 type StoppedError struct {
 	Reason, Fix string
 	Until       time.Time // zero: the stop has no end

@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A stopped backlog has reserved the whole spool, at the carrier or at a member that follows it. A fix gets space when
+// A backlog that waits for its turn has reserved the whole spool, at the carrier or at a member that follows it. A fix gets space when
 // it becomes urgent, and the backlog arrives later.
 func TestYield(t *testing.T) {
 	for _, member := range []bool{false, true} {
@@ -51,7 +51,7 @@ func TestYield(t *testing.T) {
 	}
 }
 
-// A request that becomes urgent on its way to a parent whose total is 0 is sent again.
+// A request that becomes urgent on its way to a parent that keeps it waiting is sent again.
 func TestBudget_UrgentUnderWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newChain(t, kbit(8000))

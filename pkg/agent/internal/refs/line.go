@@ -15,7 +15,7 @@ import (
 
 // Retention rules keep what was pushed last, so a site puts the tags of a repository oldest first. The releases
 // that are on their way stand in a line. One whose content is here waits until it is the first of its repository.
-// A release that has failed, or that waits for anything else, is not in the line.
+// A release that has failed, or that waits for anything but the link, is not in the line.
 
 const (
 	// freshWait is how long a fresh push waits for other fresh pushes. It does not wait for a backlog.

@@ -1,13 +1,19 @@
 package work
 
-import "time"
+import (
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
 
 // A key whose content must cross a stopped link is parked: it has no worker and no place, and there may be very many.
 // Nothing tells this site when a stop further up is lifted, or when its parent gets content from a disk. So from time to
-// time one parked key is tried as a probe. Unless that is soon parked again for the same reason, all are tried.
+// time a parked key of the highest priority is tried as a probe. Unless that is soon parked again for the same reason, all
+// are tried.
 
 const (
-	// The time between two probes doubles from firstProbe to lastProbe. A probe may take as long as the latter.
+	// The time between two probes doubles from firstProbe to lastProbe, unless they are urgent. A probe may take as long as
+	// lastProbe.
 	firstProbe, lastProbe = time.Second, 30 * time.Second
 	// soonestProbe allows for a parent whose clock is a little behind.
 	soonestProbe = 200 * time.Millisecond
@@ -29,7 +35,7 @@ type parking struct {
 func (q *Queue) Park(k Key, until, imported time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.release(k)
+	priority := max(q.release(k).line.priority, transferv1.Priority_PRIORITY_BACKLOG)
 	_, added := q.again[k]
 	delete(q.again, k)
 	delete(q.failed, k)
@@ -41,8 +47,11 @@ func (q *Queue) Park(k Key, until, imported time.Time) {
 		return
 	}
 	q.waitLocked(k, longestPark, false, Prompted)
-	q.timers[k].parked = true
+	q.timers[k].parked = priority
 	p := &q.parking
+	if priority == transferv1.Priority_PRIORITY_URGENT {
+		p.pause = 0
+	}
 	if imported.After(p.since) {
 		q.unpark()
 		return
@@ -79,17 +88,21 @@ func (p *parking) stop() {
 }
 
 func (q *Queue) nextProbe() {
-	if p := &q.parking; p.probe == (Key{}) {
-		for k, w := range q.timers { // in random order
-			if w.parked {
-				p.pause = min(2*max(p.pause, firstProbe), lastProbe)
-				q.planProbe(k, lastProbe)
-				q.addLocked(k, Prompted)
-				return
-			}
+	var next Key
+	var best transferv1.Priority
+	for k, w := range q.timers { // in random order
+		if w.parked > best {
+			next, best = k, w.parked
 		}
 	}
-	q.unpark()
+	p := &q.parking
+	if best == 0 || p.probe != (Key{}) {
+		q.unpark()
+		return
+	}
+	p.pause = min(2*max(p.pause, firstProbe), lastProbe)
+	q.planProbe(next, lastProbe)
+	q.addLocked(next, Prompted)
 }
 
 // Unpark adds all parked keys, because their content may be able to come now.
@@ -103,7 +116,7 @@ func (q *Queue) unpark() {
 	q.parking.stop()
 	q.parking.pause, q.parking.since = 0, time.Now()
 	for k, w := range q.timers {
-		if w.parked {
+		if w.parked > 0 {
 			q.addLocked(k, Prompted)
 		}
 	}

@@ -86,7 +86,7 @@ type Queue struct {
 type waiting struct {
 	*time.Timer
 	firm   bool
-	parked bool // see park.go
+	parked transferv1.Priority // of a parked key, else 0: see park.go
 	why    Cause
 }
 
