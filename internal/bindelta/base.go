@@ -1,0 +1,126 @@
+package bindelta
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/bits"
+)
+
+const (
+	blockSize   = 4 << 10
+	cacheBlocks = 256
+	span        = 64 // the number of bytes by which a match is judged, and by which cached blocks overlap
+)
+
+// cache reads the base in blocks. It keeps the first error, so that callers need to check only once for each frame.
+type cache struct {
+	base   io.ReaderAt
+	size   int64
+	err    error
+	blocks [cacheBlocks]struct {
+		start int64
+		data  []byte
+	}
+}
+
+// at returns bytes from the offset on: more than span, unless the base ends. It returns nil outside the base.
+func (c *cache) at(offset int64) []byte {
+	if offset < 0 || offset >= c.size {
+		return nil
+	}
+	start := offset &^ (blockSize - 1)
+	b := &c.blocks[uint64(offset)/blockSize%cacheBlocks]
+	if b.start != start || b.data == nil {
+		b.start, b.data = start, resize(b.data, int(min(blockSize+span, c.size-start)))
+		c.readDirect(b.data, start)
+	}
+	return b.data[offset-start:]
+}
+
+// read fills p from a range that lies in the base.
+func (c *cache) read(p []byte, offset int64) {
+	if len(p) >= blockSize {
+		c.readDirect(p, offset)
+	} else if n := copy(p, c.at(offset)); n < len(p) {
+		copy(p[n:], c.at(offset+int64(n)))
+	}
+}
+
+func (c *cache) readDirect(p []byte, offset int64) {
+	if c.err != nil {
+		return
+	}
+	if n, err := c.base.ReadAt(p, offset); n < len(p) {
+		c.err = fmt.Errorf("read the base at offset %d: %w", offset, unexpected(err))
+	}
+}
+
+// unexpected returns the error of a read that ended early.
+func unexpected(err error) error {
+	if err == nil || err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// seedSize is the number of bytes that the index hashes.
+const seedSize = 24
+
+const stride = 3
+
+// index finds seeds in the base. It has only those at multiples of a stride, which makes it quick to build: the search
+// tries neighbouring positions of the target instead. An entry holds the number of a seed, counted from 1. Its other
+// bits are from the hash, so that few lookups need to read the base.
+type index struct {
+	entries []uint32
+	shift   int    // the stride is 1<<shift
+	mask    uint32 // the bits of the seed's number
+}
+
+func newIndex(ctx context.Context, base *cache, memory int64) (*index, error) {
+	x, limit := &index{shift: stride}, min(memory/4, 1<<26)
+	if base.size > 16<<20 {
+		x.shift++
+	}
+	for base.size>>x.shift > limit {
+		x.shift++
+	}
+	seeds := base.size>>x.shift + 1
+	x.entries, x.mask = make([]uint32, min(seeds*3/2, limit)), 1<<bits.Len64(uint64(seeds))-1
+	chunk := max(128<<10, int64(1)<<x.shift)
+	buf, last := make([]byte, min(128<<10+seedSize, base.size)), uint64(0)
+	for start := int64(0); start < base.size && base.err == nil; start += chunk {
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
+		buf = buf[:min(int64(len(buf)), base.size-start)]
+		base.readDirect(buf, start)
+		number := uint32(start >> x.shift)
+		for i := 0; i+seedSize <= len(buf) && int64(i) < chunk; i += 1 << x.shift {
+			number++
+			if h := hashSeed(buf[i:]); h != last { // the start of a run gives the longest match
+				*x.entry(h), last = uint32(h)&^x.mask|number, h
+			}
+		}
+	}
+	return x, base.err
+}
+
+func (x *index) entry(hash uint64) *uint32 { return &x.entries[hash>>32*uint64(len(x.entries))>>32] }
+
+// find returns the offset at which the base probably has the seed, or a negative number.
+func (x *index) find(seed []byte) int64 {
+	h := hashSeed(seed)
+	if e := *x.entry(h) ^ uint32(h)&^x.mask; e <= x.mask {
+		return (int64(e) - 1) << x.shift
+	}
+	return -1
+}
+
+func hashSeed(b []byte) uint64 {
+	_ = b[seedSize-1]
+	hi, lo := bits.Mul64(le.Uint64(b)^0x9e3779b97f4a7c15, le.Uint64(b[8:])^0xd6e8feb86659fd93)
+	hi, lo = bits.Mul64(hi^lo^le.Uint64(b[16:]), 0xbf58476d1ce4e5b9)
+	return hi ^ lo
+}

@@ -1,0 +1,95 @@
+// Package bindelta computes and applies the delta of two large files, such as two versions of a layer's tar.
+//
+// # Format
+//
+// A delta is the version byte 1 and a zstd stream with a window of at most 8 MiB. The stream holds frames, and then a
+// zero byte. Each frame describes the next part of the target, of at most 4 MiB, and depends on no other frame. It
+// begins with the size of that part and the sizes of its eight sections, as uvarints. Together the
+// sections are no larger than that part:
+//
+//	skips     for each match, the number of literals before it (uvarint)
+//	lengths   for each match, its length, which is at least 8 (uvarint)
+//	origins   for each match, the number of a recent diagonal (byte)
+//	seeks     for each match, its diagonal minus that recent diagonal (varint)
+//	gaps      for each edit, its distance from the end of the previous edit (uvarint)
+//	codes     for each edit, where its value comes from (byte)
+//	values    the values that are not predicted (varint)
+//	literals  the bytes outside the matches
+//
+// The diagonal of a match is its offset in the base minus its offset in the frame. Matches and literals give a draft
+// of the frame. Edits then correct the draft: each adds a value to a little-endian word of 32 bits that begins in a
+// match. When code moves, thousands of addresses change by the same amount, so most edits can be predicted.
+//
+// The types recents and model are part of the format, and must not change. The search for matches may change.
+package bindelta
+
+import (
+	"encoding/binary"
+	"errors"
+)
+
+const (
+	version   = 1
+	maxWindow = 8 << 20
+	maxFrame  = 4 << 20
+	minMatch  = 8
+	// wordSize is the size of an edit. Frames have that much padding, so that an edit may begin at their last byte.
+	wordSize = 4
+)
+
+// The sections of a frame.
+const (
+	skips = iota
+	lengths
+	origins
+	seeks
+	gaps
+	codes
+	values
+	literals
+	numSections
+)
+
+type sections [numSections][]byte
+
+var (
+	le         = binary.LittleEndian
+	errCorrupt = errors.New("the delta is corrupt, or was made for another base")
+)
+
+// A match says that frame[start:end] resembles the base at start+diagonal.
+type match struct {
+	start, end int
+	diagonal   int64
+}
+
+// recents holds the diagonals that were used last, the newest first.
+type recents [16]int64
+
+func (r *recents) use(diagonal int64) {
+	i := 0
+	for i < len(r)-1 && r[i] != diagonal {
+		i++
+	}
+	copy(r[1:], r[:i])
+	r[0] = diagonal
+}
+
+// nearest returns the number of the recent diagonal that is nearest to the given one, and its distance.
+func (r *recents) nearest(diagonal int64) (index int, distance int64) {
+	distance = 1 << 62
+	for i, d := range r {
+		if d = max(d-diagonal, diagonal-d); d < distance {
+			index, distance = i, d
+		}
+	}
+	return index, distance
+}
+
+// resize returns a slice of length n, with the memory of b if that is large enough.
+func resize(b []byte, n int) []byte {
+	if cap(b) < n {
+		return make([]byte, n)
+	}
+	return b[:n]
+}

@@ -1,0 +1,246 @@
+package bindelta
+
+import (
+	"context"
+	"math/bits"
+)
+
+const (
+	goodScore = 24
+	nearGain  = 12
+	farGain   = 24
+	penalty   = 2
+	ahead     = 2048
+	skipShift = 8
+	rec       = 4
+)
+
+const (
+	nearBits = 14
+	lookBack = 1024 // how much of the earlier matches a new match may replace
+	giveUp   = 64   // how far the score of an extension may fall below its best
+)
+
+// searcher finds the matches of one frame. It follows a diagonal while most bytes are equal. Elsewhere it looks for a
+// better one: among the recent diagonals, near the current one with short seeds, and in the index.
+type searcher struct {
+	base    cache
+	index   *index
+	frame   []byte
+	matches []match // the last one is on the current diagonal, and may still grow
+	recent  recents
+	// near holds the low bits of offsets in the base, by the hash of 8 bytes. The range that was added last is
+	// nearStart to nearEnd.
+	near               [1 << nearBits]uint32
+	nearStart, nearEnd int64
+}
+
+func (s *searcher) search(ctx context.Context, frame []byte) []match {
+	s.frame, s.matches, s.recent, s.nearStart, s.nearEnd = frame, append(s.matches[:0], match{}), recents{}, 0, 0
+	clear(s.near[:])
+	// The limit on matches bounds the memory.
+	for p, steps := 0, 0; p+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
+		if steps%4096 == 0 && ctx.Err() != nil {
+			break
+		}
+		last := s.last()
+		lost, diagonal := p-last.end, last.diagonal
+		if lost > 256 || s.score(p, diagonal, 32) < goodScore {
+			var found bool
+			if diagonal, found = s.better(p, lost); !found {
+				// The step grows in new data. It is odd, so that it meets the stride of the index.
+				p += min(lost>>skipShift, 30) | 1
+				continue
+			}
+		}
+		s.follow(p, diagonal)
+		p = s.run(p+minMatch, diagonal)
+		s.last().end = p
+	}
+	s.last().end = s.forward(*s.last(), len(frame))
+	kept := s.matches[:0]
+	for _, m := range s.matches {
+		if m.end-m.start >= minMatch {
+			kept = append(kept, m)
+		}
+	}
+	return kept
+}
+
+func (s *searcher) last() *match { return &s.matches[len(s.matches)-1] }
+
+// better looks for a diagonal that is worth a new match at p. The last match ended lost bytes before.
+func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
+	current, word := s.last().diagonal, le.Uint64(s.frame[p:])
+	best, currentScore := 0, -1
+	try := func(d int64) {
+		if old := s.base.at(int64(p) + d); len(old) < 8 || le.Uint64(old) != word {
+			return
+		}
+		if currentScore < 0 {
+			currentScore = s.score(p, current, span)
+		}
+		gain := currentScore
+		if d != current {
+			gain = s.worth(p, d, currentScore)
+		} else if gain < span/2 {
+			return
+		} else {
+			gain = 1
+		}
+		if gain > best {
+			best, diagonal = gain, d
+		}
+	}
+	if lost < 8<<10 {
+		here := int64(p) + current
+		if lost&63 == 0 || here+64 > s.nearEnd {
+			s.addNear(here)
+		}
+		try(current)
+		// The offset counts only if it is near, since other blocks are probably not in the cache.
+		if d := int64(int32(s.near[hashNear(word)] - uint32(here))); max(d, -d) < 64<<10 {
+			try(current + d)
+		}
+		if lost < 256 {
+			for _, d := range s.recent[1:rec] {
+				try(d)
+			}
+		}
+	}
+	if offset := s.index.find(s.frame[p:]); offset >= 0 {
+		try(offset - int64(p))
+	}
+	return diagonal, best > 0
+}
+
+// worth estimates what a change to the diagonal at p saves.
+func (s *searcher) worth(p int, diagonal int64, currentScore int) int {
+	gain := s.score(p, diagonal, span) - currentScore
+	if gain <= nearGain {
+		return 0
+	}
+	if _, distance := s.recent.nearest(diagonal); distance > 8<<10 {
+		return gain - farGain
+	}
+	return gain - nearGain
+}
+
+// addNear makes sure that near has the base around the offset.
+func (s *searcher) addNear(offset int64) {
+	start, end := max(offset-int64(ahead)/4, 0), min(offset+int64(ahead), s.base.size-8)
+	if start < s.nearStart || start > s.nearEnd {
+		s.nearStart, s.nearEnd = start, start
+	}
+	for s.nearEnd < end {
+		old := s.base.at(s.nearEnd)
+		n := min(len(old)-7, int(end-s.nearEnd))
+		for i := 0; i < n; i += 2 {
+			s.near[hashNear(le.Uint64(old[i:]))] = uint32(s.nearEnd) + uint32(i)
+		}
+		s.nearEnd += int64(n)
+	}
+}
+
+func hashNear(word uint64) uint64 { return word * 0x9e3779b97f4a7c15 >> (64 - nearBits) }
+
+// score counts the equal bytes among the n at p. It is 0 unless the base has a whole word there.
+func (s *searcher) score(p int, diagonal int64, n int) (equal int) {
+	const lows = 0x7f7f7f7f7f7f7f7f
+	a, b := s.frame[p:], s.base.at(int64(p)+diagonal)
+	n = min(n, len(a), len(b))
+	for i := 0; i+8 <= n; i += 8 {
+		x := le.Uint64(a[i:]) ^ le.Uint64(b[i:])
+		equal += bits.OnesCount64(^(x&lows + lows | x | lows))
+	}
+	return equal
+}
+
+// run returns the first position from p on at which the diagonal differs.
+func (s *searcher) run(p int, diagonal int64) int {
+	for {
+		old := s.base.at(int64(p) + diagonal)
+		n := commonPrefix(s.frame[p:], old)
+		if p += n; n == 0 || n < len(old) {
+			return p
+		}
+	}
+}
+
+// follow makes the last match one on the diagonal that reaches p. It shares the bytes before p between that match, the
+// earlier ones and literals.
+func (s *searcher) follow(p int, diagonal int64) {
+	last := s.last()
+	if last.diagonal == diagonal && p-last.end <= 8 && int64(last.start)+diagonal >= 0 {
+		return
+	}
+	last.end = s.forward(*last, p)
+	floor := max(last.end-lookBack, 0)
+	if last.diagonal == diagonal {
+		floor = last.end
+	}
+	// Walk back, and compare the cost of the new diagonal with that of what covers each byte now.
+	start, i := p, len(s.matches)-1
+	for q, sum, best := p-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-giveUp; q-- {
+		for i > 0 && q < s.matches[i].start {
+			i--
+		}
+		m := s.matches[i]
+		if sum += s.weight(q, diagonal); q >= m.start && q < m.end {
+			sum -= s.weight(q, m.diagonal)
+			if q == m.start {
+				sum += nearGain // that match is no longer needed
+			}
+		}
+		if sum > best {
+			start, best = q, sum
+		} else if q < last.end-128 && q < start-128 {
+			break
+		}
+	}
+	for len(s.matches) > 1 && s.last().start >= start {
+		s.matches = s.matches[:len(s.matches)-1]
+	}
+	s.recent.use(diagonal)
+	if last = s.last(); last.diagonal != diagonal || start-last.end > 8 {
+		last.end = min(last.end, start)
+		s.matches = append(s.matches, match{start, p, diagonal})
+	}
+}
+
+// forward returns the best end of the match, up to limit.
+func (s *searcher) forward(m match, limit int) int {
+	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-giveUp; p++ {
+		if sum += s.weight(p, m.diagonal); sum > best {
+			m.end, best = p+1, sum
+		}
+	}
+	return m.end
+}
+
+// weight is what a match gains over a literal at p, which must have a byte of the base on the diagonal.
+func (s *searcher) weight(p int, diagonal int64) int {
+	if s.base.at(int64(p) + diagonal)[0] == s.frame[p] {
+		return 2
+	}
+	return -penalty
+}
+
+func commonPrefix(a, b []byte) int {
+	n, i := min(len(a), len(b)), 0
+	for ; i+8 <= n; i += 8 {
+		if x := le.Uint64(a[i:]) ^ le.Uint64(b[i:]); x != 0 {
+			return i + firstByte(x)
+		}
+		for i&63 == 56 && i+264 <= n && string(a[i+8:i+264]) == string(b[i+8:i+264]) {
+			i += 256
+		}
+	}
+	for i < n && a[i] == b[i] {
+		i++
+	}
+	return i
+}
+
+// firstByte returns the index of the lowest byte that is not zero.
+func firstByte(x uint64) int { return bits.TrailingZeros64(x) / 8 }
