@@ -1,0 +1,126 @@
+package recompress
+
+import (
+	"bytes"
+	stdflate "compress/flate"
+	"encoding/binary"
+	"fmt"
+	"io"
+
+	"github.com/klauspost/compress/flate"
+	"github.com/klauspost/compress/zstd"
+)
+
+// An Encoder is a library with its settings. [Identify] returns one. The zero value is not valid.
+type Encoder struct{ id byte }
+
+type spec struct {
+	name     string
+	library  Set
+	level    int
+	parallel bool    // it uses pgzip's blocks
+	header   string  // how its blobs usually start
+	speed    float64 // in MB/s
+}
+
+const (
+	encoderWindow = 8 << 20 // the largest zstd window of the encoders
+
+	goHeader     = gzipMagic + "\x00\x00\x00\x00\x00\x00\xff"
+	goFastHeader = gzipMagic + "\x00\x00\x00\x00\x00\x04\xff"
+	pgzipHeader  = gzipMagic + "\x00\x00\x09\x6e\x88\x00\xff" // the time is the zero of time.Time
+)
+
+// specs is part of the format: only append to it. If two encoders fit a blob equally well, the first is chosen.
+var specs = [...]spec{
+	0: {name: "no encoder"},
+	1: {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, false, goFastHeader, 85},
+	2: {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, false, goFastHeader, 140},
+	3: {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, false, goHeader, 70},
+	4: {"pgzip, as Podman writes it", klauspostFlate, 5, true, pgzipHeader, 80},
+	5: {"gzip of klauspost/compress", klauspostFlate, 5, false, pgzipHeader, 80},
+	6: {"zstd, as containerd, BuildKit and Podman write it", klauspostZstd, 2, false, zstdMagic + "\x04\x68", 120},
+	7: {"zstd of klauspost/compress at its fastest level", klauspostZstd, 1, false, zstdMagic + "\x04\x60", 170},
+	8: {"zstd of klauspost/compress at its better level", klauspostZstd, 3, false, zstdMagic + "\x04\x68", 45},
+}
+
+func (e Encoder) spec() *spec { return &specs[e.id] }
+
+// String describes the encoder for people.
+func (e Encoder) String() string { return e.spec().name }
+
+// Needs returns the library that [Split] and [Join] need.
+func (e Encoder) Needs() Set { return e.spec().library }
+
+// Speed returns the nominal speed of [Join] on one core, in bytes of plain text per second.
+func (e Encoder) Speed() float64 { return e.spec().speed * 1e6 }
+
+func (e Encoder) check() error {
+	if e.id == 0 || int(e.id) >= len(specs) {
+		return fmt.Errorf("unknown encoder %d", e.id)
+	}
+	if Available()&e.Needs() == 0 {
+		return fmt.Errorf("this build does not have %v", e.Needs())
+	}
+	return nil
+}
+
+func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
+	switch s.library {
+	case goFlate:
+		return stdflate.NewWriter(w, s.level)
+	case klauspostFlate:
+		return flate.NewWriter(w, s.level)
+	}
+	return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.EncoderLevel(s.level)), zstd.WithEncoderConcurrency(1))
+}
+
+// newPacker returns a function that compresses a chunk. Unless the encoder is parallel, the function must get all
+// chunks in order. A short chunk that is not the last gives a prefix of the output.
+func (e Encoder) newPacker() func(chunk) (chunk, error) {
+	s := e.spec()
+	var out bytes.Buffer
+	w, err := s.newWriter(&out)
+	return func(c chunk) (chunk, error) {
+		if err != nil {
+			return c, err
+		}
+		out.Reset()
+		if c.first && s.library != klauspostZstd {
+			out.WriteString(s.header)
+		}
+		err := s.write(w, &out, c)
+		if c.last && s.library != klauspostZstd {
+			out.Write(binary.LittleEndian.AppendUint64(nil, uint64(c.size)<<32|uint64(c.crc)))
+		}
+		c.plain, c.packed = nil, bytes.Clone(out.Bytes())
+		return c, err
+	}
+}
+
+// write passes a chunk to w, which writes to out.
+func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
+	if s.parallel {
+		w.(*flate.Writer).ResetDict(out, c.dict)
+	}
+	_, err := w.Write(c.plain)
+	if err == nil && s.parallel && (c.last || len(c.plain) == chunkSize) {
+		err = w.(*flate.Writer).Flush()
+	}
+	if err == nil && c.last {
+		err = w.Close()
+	}
+	return err
+}
+
+// predict returns the output for a plain text in memory. If the text is not whole, it returns a prefix.
+func (e Encoder) predict(plain []byte, whole bool) (out []byte, err error) {
+	chunks, pack := chunker{r: bytes.NewReader(plain)}, e.newPacker()
+	for err == nil && !chunks.prev.last {
+		c, _ := chunks.next() // reading from memory cannot fail
+		c.last = c.last && whole
+		c, err = pack(c)
+		out = append(out, c.packed...)
+	}
+	return out, err
+}

@@ -1,0 +1,80 @@
+package recompress
+
+import (
+	"bytes"
+	"cmp"
+	"io"
+	"slices"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// Identify returns the encoder that reproduces the start of a blob, among the allowed libraries that are [Available].
+// The head may be cut anywhere, and should have 1 MiB if the blob has. [Split] may still find that the rest differs.
+func Identify(head []byte, allowed Set) (Encoder, bool) {
+	var fit []Encoder
+	for id, s := range specs {
+		if s.library&allowed != 0 && s.mayWrite(head) && s.library&Available() != 0 {
+			fit = append(fit, Encoder{byte(id)})
+		}
+	}
+	if len(fit) == 0 {
+		return Encoder{}, false
+	}
+	text, _, err := unpack(bytes.NewReader(head), encoderWindow)
+	if err != nil {
+		return Encoder{}, false
+	}
+	defer text.Close()
+
+	// One block rejects most encoders. Only pgzip's second block tells it from plain gzip.
+	block := 64 << 10
+	if fit[0].Needs() == klauspostZstd {
+		block = 128 << 10
+	}
+	var plain bytes.Buffer
+	var cost [len(specs)]float64
+	for _, size := range []int{block, chunkSize + 4*block} {
+		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
+		final := err != nil || size > block
+		fit = slices.DeleteFunc(fit, func(e Encoder) bool {
+			var known bool
+			cost[e.id], known = e.cost(head, plain.Bytes(), err == io.EOF)
+			return cost[e.id] > maxShare || final && !known
+		})
+		if len(fit) == 0 {
+			return Encoder{}, false
+		} else if final {
+			break
+		}
+	}
+	return slices.MinFunc(fit, func(a, b Encoder) int { return cmp.Compare(cost[a.id], cost[b.id]) }), true
+}
+
+// mayWrite reports whether the blob's header has the fingerprint of the encoder.
+func (s *spec) mayWrite(head []byte) bool {
+	if s.library == klauspostZstd {
+		// The library states the size only of a text that fits into one block.
+		var h zstd.Header
+		return bytes.HasPrefix(head, []byte(s.header)) ||
+			h.Decode(head) == nil && h.HasCheckSum && h.FrameContentSize <= 128<<10 && (h.HasFCS || h.WindowSize <= 1<<10)
+	}
+	// Programs may set the name and the time, but the level and the unknown system stay.
+	return len(head) >= 10 && string(head[:3]) == gzipMagic && string(head[8:10]) == s.header[8:]
+}
+
+// cost returns the size of the recipe as a share of the head. It is unknown if the encoder has written too little.
+func (e Encoder) cost(head, plain []byte, whole bool) (share float64, known bool) {
+	packed, err := e.predict(plain, whole)
+	if !whole {
+		head = head[:min(len(head), len(packed))]
+	}
+	if err != nil || !whole && len(head) < 64 {
+		return 0, false
+	}
+	var d differ
+	if d.add(head, packed, true) != nil {
+		return 1, true
+	}
+	return float64(d.cost) / float64(len(head)), true
+}

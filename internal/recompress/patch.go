@@ -1,0 +1,124 @@
+package recompress
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+)
+
+const maxInsert = 1 << 20 // in bits
+
+var errMismatch = errors.New("the recipe does not fit the plain text")
+
+func badRecipe(err error) error {
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	return fmt.Errorf("read the recipe: %w", err)
+}
+
+// A patcher applies the edits of a recipe to the prediction, and writes the blob.
+type patcher struct {
+	ctx    context.Context
+	recipe *bufio.Reader
+	blob   io.Writer
+
+	keep, skip, insert uint64 // the bits that remain of the current edit
+	out                []byte // whole bytes that are not written yet
+	acc                uint64 // the n bits after them
+	n                  int
+	crc                uint32
+}
+
+// add takes the next bytes of the prediction.
+func (p *patcher) add(packed []byte, last bool) error {
+	guess := bitQueue{buf: packed}
+	for p.ctx.Err() == nil {
+		p.keep -= p.move(&guess, p.keep)
+		skipped := min(p.skip, uint64(guess.len()))
+		guess.pos += int(skipped)
+		p.skip -= skipped
+		if p.keep > 0 || p.skip > 0 {
+			if last {
+				return errMismatch
+			}
+			return p.flush()
+		}
+		if err := p.nextEdit(); err != nil {
+			return err
+		}
+		if p.keep|p.skip|p.insert == 0 {
+			if !last || guess.len() > 0 || p.n > 0 {
+				return errMismatch
+			}
+			return p.finish()
+		}
+		if len(p.out) >= chunkSize {
+			if err := p.flush(); err != nil {
+				return err
+			}
+		}
+	}
+	return context.Cause(p.ctx)
+}
+
+// nextEdit inserts the bits of the current edit, and reads the next one.
+func (p *patcher) nextEdit() (err error) {
+	inserted := bitQueue{buf: make([]byte, (p.insert+7)/8)}
+	if _, err := io.ReadFull(p.recipe, inserted.buf); err != nil {
+		return badRecipe(err)
+	}
+	p.move(&inserted, p.insert)
+	for _, n := range []*uint64{&p.keep, &p.skip, &p.insert} {
+		if *n, err = binary.ReadUvarint(p.recipe); err != nil {
+			return badRecipe(err)
+		}
+	}
+	if p.insert > maxInsert {
+		return badRecipe(fmt.Errorf("an edit inserts %d bits, and the limit is %d", p.insert, maxInsert))
+	}
+	return nil
+}
+
+// move appends up to limit bits of q to the output, and returns their number.
+func (p *patcher) move(q *bitQueue, limit uint64) uint64 {
+	limit = min(limit, uint64(q.len()))
+	for left := int(limit); left > 0; left -= step {
+		n := min(left, step)
+		p.acc |= q.peek(0) & (1<<n - 1) << p.n
+		q.pos += n
+		p.n += n
+		p.out = binary.LittleEndian.AppendUint64(p.out, p.acc)[:len(p.out)+p.n/8]
+		p.acc >>= p.n &^ 7
+		p.n &= 7
+	}
+	return limit
+}
+
+func (p *patcher) flush() error {
+	p.crc = crc32.Update(p.crc, crc32.IEEETable, p.out)
+	_, err := p.blob.Write(p.out)
+	p.out = p.out[:0]
+	return err
+}
+
+// finish writes the rest of the blob, and checks the end of the recipe.
+func (p *patcher) finish() error {
+	if err := p.flush(); err != nil {
+		return err
+	}
+	rest, err := p.recipe.Peek(5)
+	switch {
+	case err == nil:
+		return badRecipe(errors.New("bytes follow its end"))
+	case err != io.EOF || len(rest) < 4:
+		return badRecipe(err)
+	case binary.LittleEndian.Uint32(rest) != p.crc:
+		return errMismatch
+	}
+	return nil
+}
