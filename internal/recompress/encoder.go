@@ -4,6 +4,7 @@ import (
 	"bytes"
 	stdflate "compress/flate"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 
@@ -15,33 +16,49 @@ import (
 type Encoder struct{ id byte }
 
 type spec struct {
-	name     string
-	library  Set
-	level    int
-	parallel bool    // it uses pgzip's blocks
-	header   string  // how its blobs usually start
-	speed    float64 // in MB/s
+	name    string
+	library Set
+	level   int
+	cuts    cuts
+	header  string  // how its blobs usually start
+	speed   float64 // in MB/s
 }
+
+// cuts is where a program makes its library end a block.
+type cuts int
+
+const (
+	uncut    cuts = iota
+	parallel      // after each chunk, which is compressed on its own: pgzip
+	sniffed       // after the 8 bytes that Podman and skopeo have read to detect the format
+)
 
 const (
 	encoderWindow = 8 << 20 // the largest zstd window of the encoders
 
-	goHeader     = gzipMagic + "\x00\x00\x00\x00\x00\x00\xff"
-	goFastHeader = gzipMagic + "\x00\x00\x00\x00\x00\x04\xff"
-	pgzipHeader  = gzipMagic + "\x00\x00\x09\x6e\x88\x00\xff" // the time is the zero of time.Time
+	goHeader       = gzipMagic + "\x00\x00\x00\x00\x00\x00\xff"
+	goFastHeader   = gzipMagic + "\x00\x00\x00\x00\x00\x04\xff"
+	pgzipHeader    = gzipMagic + "\x00\x00\x09\x6e\x88\x00\xff" // the time is the zero of time.Time
+	zstdHeader     = zstdMagic + "\x04\x68"                     // a checksum, and a window of 8 MiB
+	zstdFastHeader = zstdMagic + "\x04\x60"                     // 4 MiB
+	sniffedBlock   = "\x40\x00\x00"                             // a raw block of 8 bytes
 )
 
-// specs is part of the format: only append to it. If two encoders fit a blob equally well, the first is chosen.
+// specs is part of the format: only append to it, and give new encoders a new bit of [Set], since older sites do not
+// know them. If two encoders fit a blob equally well, the first is chosen.
 var specs = [...]spec{
-	0: {name: "no encoder"},
-	1: {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, false, goFastHeader, 85},
-	2: {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, false, goFastHeader, 140},
-	3: {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, false, goHeader, 70},
-	4: {"pgzip, as Podman writes it", klauspostFlate, 5, true, pgzipHeader, 80},
-	5: {"gzip of klauspost/compress", klauspostFlate, 5, false, pgzipHeader, 80},
-	6: {"zstd, as containerd, BuildKit and Podman write it", klauspostZstd, 2, false, zstdMagic + "\x04\x68", 120},
-	7: {"zstd of klauspost/compress at its fastest level", klauspostZstd, 1, false, zstdMagic + "\x04\x60", 170},
-	8: {"zstd of klauspost/compress at its better level", klauspostZstd, 3, false, zstdMagic + "\x04\x68", 45},
+	0:  {name: "no encoder"},
+	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, uncut, goFastHeader, 85},
+	2:  {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, uncut, goFastHeader, 140},
+	3:  {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, uncut, goHeader, 70},
+	4:  {"pgzip, as Podman writes it", klauspostFlate, 5, parallel, pgzipHeader, 80},
+	5:  {"gzip of klauspost/compress", klauspostFlate, 5, uncut, pgzipHeader, 80},
+	6:  {"zstd, as containerd and BuildKit write it", klauspostZstd, 2, uncut, zstdHeader, 110},
+	7:  {"zstd of klauspost/compress at its fastest level", klauspostZstd, 1, uncut, zstdFastHeader, 140},
+	8:  {"zstd of klauspost/compress at its better level", klauspostZstd, 3, uncut, zstdHeader, 40},
+	9:  {"zstd, as Podman writes it", klauspostZstd, 2, sniffed, zstdHeader + sniffedBlock, 110},
+	10: {"zstd, as Podman writes it at its fastest level", klauspostZstd, 1, sniffed, zstdFastHeader + sniffedBlock, 140},
+	11: {"zstd, as Podman writes it at its better level", klauspostZstd, 3, sniffed, zstdHeader + sniffedBlock, 40},
 }
 
 func (e Encoder) spec() *spec { return &specs[e.id] }
@@ -100,11 +117,18 @@ func (e Encoder) newPacker() func(chunk) (chunk, error) {
 
 // write passes a chunk to w, which writes to out.
 func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
-	if s.parallel {
+	if s.cuts == parallel {
 		w.(*flate.Writer).ResetDict(out, c.dict)
 	}
+	if s.cuts == sniffed && c.first && len(c.plain) >= 8 {
+		_, err := w.Write(c.plain[:8])
+		if err = errors.Join(err, w.(*zstd.Encoder).Flush()); err != nil {
+			return err
+		}
+		c.plain = c.plain[8:]
+	}
 	_, err := w.Write(c.plain)
-	if err == nil && s.parallel && (c.last || len(c.plain) == chunkSize) {
+	if err == nil && s.cuts == parallel && (c.last || len(c.plain) == chunkSize) {
 		err = w.(*flate.Writer).Flush()
 	}
 	if err == nil && c.last {

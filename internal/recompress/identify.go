@@ -59,8 +59,9 @@ func (s *spec) mayWrite(head []byte) bool {
 		return bytes.HasPrefix(head, []byte(s.header)) ||
 			h.Decode(head) == nil && h.HasCheckSum && h.FrameContentSize <= 128<<10 && (h.HasFCS || h.WindowSize <= 1<<10)
 	}
-	// Programs may set the name and the time, but the level and the unknown system stay.
-	return len(head) >= 10 && string(head[:3]) == gzipMagic && string(head[8:10]) == s.header[8:]
+	// Programs may set the name and the time, but the level and the unknown system stay. A time of zero is Go's own.
+	return len(head) >= 10 && string(head[:3]) == gzipMagic && string(head[8:10]) == s.header[8:] &&
+		(string(head[4:8]) != goHeader[4:8] || s.header[4:8] == goHeader[4:8])
 }
 
 // cost returns the size of the recipe as a share of the head. It is unknown if the encoder has written too little.

@@ -21,8 +21,8 @@ const (
 // Never change a sum: a release that writes other bytes needs a new bit and new encoders.
 var libraries = [...]struct{ name, sum string }{
 	{"compress/flate of Go up to 1.26", "02749d1fcc0259f9a377c69bf3c80d1f949931f9144d72ad98e65a64f3ce4e7d"},
-	{"klauspost/flate 1.18.2 to 1.20", "ea4aebcecc32e4ca9737c447db3cb137151a7aa1dde8f421b9e0d97eac88b4e0"},
-	{"klauspost/zstd 1.16 to 1.19", "f7459728aa7e98a7a934700ead22d5039698774c9d785491041b63120e95d424"},
+	{"klauspost/flate 1.18.2 to 1.20.3", "ea4aebcecc32e4ca9737c447db3cb137151a7aa1dde8f421b9e0d97eac88b4e0"},
+	{"klauspost/zstd 1.16.7 to 1.19.2", "f7459728aa7e98a7a934700ead22d5039698774c9d785491041b63120e95d424"},
 }
 
 // String names the libraries for people.
@@ -42,7 +42,7 @@ func (s Set) String() string {
 }
 
 // Available returns the libraries that reproduce their known vectors in this build, on this processor. The first call
-// takes about 0.1 seconds.
+// takes about 0.15 seconds.
 func Available() Set { return available() }
 
 var available = sync.OnceValue(func() (s Set) {
@@ -59,11 +59,11 @@ var available = sync.OnceValue(func() (s Set) {
 func vectorSum(library Set, text []byte) string {
 	h := sha256.New()
 	for id, s := range specs {
-		if s.library != library {
+		if s.library != library || s.cuts == sniffed {
 			continue
 		}
 		long := 500_000
-		if s.parallel {
+		if s.cuts == parallel {
 			long = len(text)
 		}
 		for _, n := range []int{long, 3000} {

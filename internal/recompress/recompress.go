@@ -42,7 +42,7 @@ var ErrDiffers = errors.New("the encoder does not reproduce the blob")
 
 // Split reads a blob, and writes its plain text and a recipe for [Join]. It returns an error that wraps [ErrDiffers]
 // if the blob is invalid, or if more than about a tenth of it differs from the encoder's output. The plain text is the
-// same as from [Unpack]. With 4 workers Split needs at most 64 MiB.
+// same as from [Unpack]. With 4 workers Split holds at most 64 MiB.
 func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writer, workers int) error {
 	if err := e.check(); err != nil {
 		return err
@@ -100,7 +100,7 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 
 // run compresses the chunks from next, and passes them to emit in order.
 func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error), emit func(chunk) error) error {
-	if !e.spec().parallel {
+	if e.spec().cuts != parallel {
 		workers = 1
 	}
 	return cores.Map(ctx, workers, next, e.newPacker, emit)

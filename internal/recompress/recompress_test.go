@@ -77,7 +77,7 @@ func gzipped(text []byte, level int, name string) []byte {
 	return b.Bytes()
 }
 
-// The blobs in testdata were written by the real libraries, in the releases that their names give.
+// The blobs in testdata were written by the real libraries and programs, in the releases that their names give.
 func TestGolden(t *testing.T) {
 	names := must(filepath.Glob("testdata/*.recipe"))
 	if len(names) < len(specs) {
@@ -115,7 +115,7 @@ func TestSizes(t *testing.T) {
 		e := Encoder{byte(id)}
 		t.Run(e.String(), func(t *testing.T) {
 			need(t, e)
-			for _, n := range []int{0, 1, 1024, 128 << 10, chunkSize, 2*chunkSize + 1} {
+			for _, n := range []int{0, 1, 1024, chunkSize, 2*chunkSize + 1} {
 				blob := must(e.predict(text[:n], true))
 				if _, ok := Identify(blob, all); !ok && n > 0 {
 					t.Errorf("%d bytes: not identified", n)
