@@ -36,31 +36,32 @@ type line struct {
 	wan     wan
 	dir     string
 	pids    [3]int
-	arrived *atomic.Int64 // at the province
+	arrived [2]*atomic.Int64 // at the province and at the city
+	keys    []string         // more of each agent's configuration
 	seed    byte
 }
 
 func lineAddr(i int) string { return fmt.Sprintf("10.98.%d.1", i) }
 
-func newLine(b *testing.B, w wan) *line {
-	l := &line{b: b, wan: w, dir: b.TempDir()}
+func newLine(b *testing.B, w wan, keys ...string) *line {
+	l := &line{b: b, wan: w, dir: b.TempDir(), keys: keys}
 	for i := range l.pids {
 		var err error
 		if l.pids[i], err = namespace(b, 0, "ip link set lo up; ip addr add "+lineAddr(i)+"/32 dev lo"); err != nil {
 			b.Skipf("this benchmark makes network namespaces, which is not possible here: %v", err)
 		}
 	}
-	l.arrived = w.connect(b, [2]int(l.pids[:2]), [2]string{lineAddr(0), lineAddr(1)})
-	w.connect(b, [2]int(l.pids[1:]), [2]string{lineAddr(1), lineAddr(2)})
+	l.arrived[0] = w.connect(b, [2]int(l.pids[:2]), [2]string{lineAddr(0), lineAddr(1)})
+	l.arrived[1] = w.connect(b, [2]int(l.pids[1:]), [2]string{lineAddr(1), lineAddr(2)})
 	shellIn(b, l.pids[0], "%s/fanoutctl ca init --dir %s/ca --trust-domain slow.test", binaries, l.dir)
-	startIn(b, l.pids[0], l.dir, "hq-a", "hq", lineAddr(0), "")
+	startIn(b, l.pids[0], l.dir, "hq-a", "hq", lineAddr(0), "", keys...)
 	return l
 }
 
 // attach starts the province and the city.
 func (l *line) attach() {
-	startIn(l.b, l.pids[1], l.dir, "gd-a", "hq/gd", lineAddr(1), `"`+lineAddr(0)+`:7400"`)
-	startIn(l.b, l.pids[2], l.dir, "sz-a", "hq/gd/sz", lineAddr(2), `"`+lineAddr(1)+`:7400"`)
+	startIn(l.b, l.pids[1], l.dir, "gd-a", "hq/gd", lineAddr(1), `"`+lineAddr(0)+`:7400"`, l.keys...)
+	startIn(l.b, l.pids[2], l.dir, "sz-a", "hq/gd/sz", lineAddr(2), `"`+lineAddr(1)+`:7400"`, l.keys...)
 }
 
 func (l *line) ctl(args string) string {
@@ -186,7 +187,7 @@ func (l *line) budget() {
 
 // rate returns the bits per second that arrive at the province during some time.
 func (l *line) rate(during time.Duration) float64 {
-	began, before := time.Now(), l.arrived.Load()
+	began, before := time.Now(), l.arrived[0].Load()
 	time.Sleep(during)
-	return float64(l.arrived.Load()-before) * 8 / time.Since(began).Seconds()
+	return float64(l.arrived[0].Load()-before) * 8 / time.Since(began).Seconds()
 }

@@ -35,18 +35,22 @@ func shellIn(b *testing.B, pid int, format string, args ...any) string {
 }
 
 // startIn starts an agent with TLS and an embedded registry in a namespace. The directory
-// root has the authority. Repositories below peer/ are not published.
-func startIn(b *testing.B, pid int, root, name, group, addr, parents string) {
+// root has the authority. Repositories below peer/ are not published. Each of keys is a top-level
+// "key: value" of the configuration.
+func startIn(b *testing.B, pid int, root, name, group, addr, parents string, keys ...string) {
 	dir := filepath.Join(root, name)
 	shellIn(b, pid, "%s/fanoutctl ca issue --ca-dir %s/ca --group %s --site %s --out %s", binaries, root, group, name, dir)
-	publish := ""
+	more := ""
 	if parents == "" {
-		publish = `publish: {exclude: ["peer/**"]},`
+		more = `publish: {exclude: ["peer/**"]},`
+	}
+	for _, key := range keys {
+		more += key + ","
 	}
 	config := fmt.Sprintf(`{site: %s, group: %s, dataDir: %s/data, raft: {listen: "%s:7401"},
 		fabric: {listen: "%[4]s:7400", parents: [%s]}, registry: {type: embedded, listen: "0.0.0.0:5000"}, %[6]s
 		tls: {cert: %[3]s/tls.crt, key: %[3]s/tls.key, ca: %[3]s/ca.crt, trustDomain: slow.test}}`,
-		name, group, dir, addr, parents, publish)
+		name, group, dir, addr, parents, more)
 	if err := os.WriteFile(dir+".yaml", []byte(strings.ReplaceAll(config, "\t", " ")), 0o600); err != nil {
 		b.Fatal(err)
 	}

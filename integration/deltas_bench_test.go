@@ -1,0 +1,180 @@
+package integration
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-containerregistry/pkg/crane"
+	ggcr "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+)
+
+var (
+	deltasDir  = flag.String("deltas.dir", "", "BenchmarkDeltas: the directory that testdata/updates.sh has filled")
+	deltasMbit = flag.Float64("deltas.mbit", 10, "BenchmarkDeltas: the rate of each link in Mbit/s")
+	deltasMode = flag.String("deltas.mode", "auto", "BenchmarkDeltas: the agents' key delta: auto, always or never")
+)
+
+// BenchmarkDeltas measures what real updates cost on the links from headquarters to a province and on to a city.
+// Its sub-benchmarks are PAIR/BUILDER:
+//
+//	integration/testdata/updates.sh /tmp/updates
+//	go test ./integration -run '^$' -bench '^BenchmarkDeltas$/./docker' -benchtime 1x -timeout 2h \
+//		-args -deltas.dir /tmp/updates
+func BenchmarkDeltas(b *testing.B) {
+	switch {
+	case *deltasDir == "":
+		b.Skip("this benchmark needs -deltas.dir: see testdata/updates.sh")
+	case os.Geteuid() != 0:
+		b.Skip("this benchmark makes network namespaces, which needs root")
+	case *deltasMbit <= 0:
+		b.Fatal("-deltas.mbit must be above 0")
+	case !slices.Contains([]string{"auto", "always", "never"}, *deltasMode):
+		b.Fatal("-deltas.mode must be auto, always or never")
+	}
+	blobs, err := filepath.Glob(filepath.Join(*deltasDir, "*", "new.*.gz"))
+	if err != nil || len(blobs) == 0 {
+		b.Fatalf("%s has no updates: run testdata/updates.sh for it", *deltasDir)
+	}
+	costs := map[string][]updateCost{}
+	for _, blob := range blobs {
+		dir, builder := filepath.Dir(blob), strings.Split(filepath.Base(blob), ".")[1]
+		b.Run(filepath.Base(dir)+"/"+builder, func(b *testing.B) {
+			old, next := updateImage(b, filepath.Join(dir, "old."+builder+".gz")), updateImage(b, blob)
+			var cost updateCost
+			for b.Loop() {
+				cost = newUpdateLine(b, old).update(next)
+			}
+			b.ReportMetric(0, "ns/op") // most of that is the setup
+			b.ReportMetric(float64(cost.layer), "B/layer")
+			b.ReportMetric(float64(cost.links[0]), "B/to-province")
+			b.ReportMetric(float64(cost.links[1]), "B/to-city")
+			b.ReportMetric(cost.factor(), "layer/sent")
+			b.ReportMetric(cost.seconds, "s/update")
+			costs[builder], costs["all"] = append(costs[builder], cost), append(costs["all"], cost)
+		})
+	}
+	for _, builder := range slices.Sorted(maps.Keys(costs)) {
+		c := costs[builder]
+		fmt.Printf("median of %d updates, %s: %.2f layer/sent, %.2f s/update\n", len(c), builder,
+			medianCost(c, updateCost.factor), medianCost(c, func(c updateCost) float64 { return c.seconds }))
+	}
+}
+
+// updateCost is the result of one update.
+type updateCost struct {
+	layer   int64    // the size of the new layer
+	links   [2]int64 // all bytes that arrived at the province and at the city, with the headers of their packets
+	seconds float64  // from the start of the push until the city shows the image
+}
+
+// factor returns the size of the layer divided by the bytes on the busier link.
+func (c updateCost) factor() float64 { return float64(c.layer) / float64(max(c.links[0], c.links[1])) }
+
+func medianCost(costs []updateCost, value func(updateCost) float64) float64 {
+	var values []float64
+	for _, c := range costs {
+		values = append(values, value(c))
+	}
+	slices.Sort(values)
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+}
+
+// updateImage returns an image whose only layer is a gzip file, byte for byte.
+func updateImage(b *testing.B, file string) ggcr.Image {
+	layer, err := tarball.LayerFromFile(file)
+	if err != nil {
+		b.Fatal(err)
+	}
+	img, err := mutate.ConfigFile(empty.Image, &ggcr.ConfigFile{
+		OS: "linux", Architecture: "amd64", RootFS: ggcr.RootFS{Type: "layers"},
+		Config: ggcr.Config{Env: []string{"PATH=/usr/bin:/bin"}, Cmd: []string{"app"}},
+	})
+	if err == nil {
+		img, err = mutate.Append(img, mutate.Addendum{Layer: layer, History: ggcr.History{CreatedBy: "COPY /out /"}})
+	}
+	if err != nil {
+		b.Fatal(err)
+	}
+	return img
+}
+
+// newUpdateLine returns three sites that have an image as team/app:1.
+func newUpdateLine(b *testing.B, old ggcr.Image) *line {
+	var keys []string
+	if *deltasMode != "auto" {
+		keys = append(keys, "delta: "+*deltasMode)
+	}
+	l := newLine(b, wan{*deltasMbit, 20 * time.Millisecond, 0}, keys...)
+	l.attach()
+	// The old image would need minutes on the links, so each registry gets it directly, headquarters last.
+	for _, pid := range slices.Backward(l.pids[:]) {
+		l.pushIn(pid, "team/app:1", old)
+	}
+	// Links in use have carried other images, from which the agents know their rates. This one takes a second.
+	l.push("team/other:1", int64(min(l.wan.mbit*1e6/8, 64<<20)), 1)
+	l.ctl("publish team/app:1 team/other:1 --wait --timeout 5m")
+	if b.Failed() {
+		b.FailNow()
+	}
+	return l
+}
+
+func (l *line) pushIn(pid int, ref string, img ggcr.Image) {
+	if err := crane.Push(img, "127.0.0.1:5000/"+ref, crane.WithTransport(transportIn(pid))); err != nil {
+		l.b.Fatal(err)
+	}
+}
+
+// update pushes an image to headquarters as team/app:2, and measures its delivery.
+func (l *line) update(img ggcr.Image) updateCost {
+	const ref = "team/app:2"
+	digest, err := img.Digest()
+	if err != nil {
+		l.b.Fatal(err)
+	}
+	manifest, err := img.Manifest()
+	if err != nil {
+		l.b.Fatal(err)
+	}
+	cost := updateCost{layer: manifest.Layers[0].Size}
+	began, before := time.Now(), [2]int64{l.arrived[0].Load(), l.arrived[1].Load()}
+	l.pushIn(l.pids[0], ref, img)
+	cost.seconds = l.await(began, ref, digest.String())
+	// The province may finish after the city, and its bytes count too.
+	l.ctl("publish " + ref + " --wait --timeout 10m")
+	for i, arrived := range l.arrived {
+		cost.links[i] = arrived.Load() - before[i]
+	}
+	for _, pid := range l.pids[1:] {
+		if err := verifyBlobIn(pid, "team/app@"+manifest.Layers[0].Digest.String()); err != nil {
+			l.b.Fatal(err)
+		}
+	}
+	return cost
+}
+
+// verifyBlobIn reads a blob from the registry in a namespace. The client checks the digest.
+func verifyBlobIn(pid int, ref string) error {
+	layer, err := crane.PullLayer("127.0.0.1:5000/"+ref, crane.WithTransport(transportIn(pid)))
+	if err != nil {
+		return err
+	}
+	blob, err := layer.Compressed()
+	if err != nil {
+		return err
+	}
+	defer blob.Close()
+	_, err = io.Copy(io.Discard, blob)
+	return err
+}
