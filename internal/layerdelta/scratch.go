@@ -1,0 +1,64 @@
+package layerdelta
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+)
+
+// ErrNoScratch means that the temporary files would exceed their limit, or fill the disk.
+var ErrNoScratch = errors.New("there is no space for the unpacked layer")
+
+// Scratch is a bounded space for temporary files. They have no names, so a crash leaves none behind.
+type Scratch struct {
+	Dir   string
+	Limit int64
+	// Full reports whether the disk must take no more. It may be nil.
+	Full func() bool
+
+	used atomic.Int64
+}
+
+// checkEvery is the number of bytes of a file between two calls of Scratch.Full.
+const checkEvery = 16 << 20
+
+// File returns a new, empty file.
+func (s *Scratch) File() (File, error) {
+	f, err := os.CreateTemp(s.Dir, "delta-")
+	if err != nil {
+		return nil, err
+	}
+	_ = os.Remove(f.Name()) // Windows refuses that until the file is closed
+	return &scratchFile{File: f, s: s}, nil
+}
+
+type scratchFile struct {
+	File          *os.File
+	s             *Scratch
+	size, checked int64
+}
+
+func (f *scratchFile) Size() int64 { return f.size }
+
+func (f *scratchFile) ReadAt(p []byte, off int64) (int, error) { return f.File.ReadAt(p, off) }
+
+func (f *scratchFile) Write(p []byte) (int, error) {
+	f.size += int64(len(p))
+	if f.s.used.Add(int64(len(p))) > f.s.Limit {
+		return 0, fmt.Errorf("%w: all layers together may take %d bytes", ErrNoScratch, f.s.Limit)
+	}
+	if f.size > f.checked && f.s.Full != nil {
+		if f.checked = f.size + checkEvery; f.s.Full() {
+			return 0, fmt.Errorf("%w: the disk of %s is almost full", ErrNoScratch, f.s.Dir)
+		}
+	}
+	return f.File.Write(p)
+}
+
+func (f *scratchFile) Close() error {
+	f.s.used.Add(-f.size)
+	f.size = 0
+	defer os.Remove(f.File.Name())
+	return f.File.Close()
+}
