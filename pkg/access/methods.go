@@ -63,6 +63,7 @@ var Methods = map[string]Method{
 	transferService + "Manifests":   {Agents: Members | Below | Above},
 
 	transferService + "DescribeProject": {Agents: Members | Below},
+	transferService + "OfferDelta":      {Agents: Members | Below},
 
 	"/grpc.health.v1.Health/Check": {Agents: AnyAgent, Anybody: true},
 	"/grpc.health.v1.Health/Watch": {Agents: AnyAgent, Anybody: true},

@@ -73,36 +73,51 @@ type download struct {
 	wanted   context.Context // ends when all segments are taken
 	drained  func()
 	peer     *peer
+	sample   sample
+	enough   func() bool // ends the download early; it may be nil
 }
 
 // downloadFrom gets everything that is missing from one source. It returns nil when nothing is missing any
 // more.
+func (fl *flight) downloadFrom(src Source, req Request) error {
+	return fl.routed(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
+}
+
+// routed makes src the source of the flight, and calls get with a context that Reroute ends.
+func (fl *flight) routed(src Source, get func(context.Context) error) error {
+	ctx, reroute := context.WithCancelCause(fl.ctx)
+	defer reroute(nil)
+	fl.mu.Lock()
+	fl.source, fl.lastErr, fl.reroute = src, nil, reroute
+	fl.mu.Unlock()
+	if len(fl.yield) > 0 {
+		return &localError{errRerouted}
+	}
+	err := get(ctx)
+	if err != nil && errors.Is(context.Cause(ctx), errRerouted) {
+		return &localError{errRerouted}
+	}
+	return err
+}
+
+// download requests what is missing, until enough returns true.
 //
 // It starts with one stream; the others start when the source has proven that it can send the blob. A blob that
 // overtakes others starts with all of them, or those would fill the link again during the first request.
-func (fl *flight) downloadFrom(src Source, req Request) error {
-	client, err := fl.f.cfg.Dial(fl.ctx, src.Addr)
+func (fl *flight) download(ctx context.Context, src Source, req Request, enough func() bool) error {
+	client, err := fl.f.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
-	fl.setSource(src, nil)
 	fl.fromMember.Store(!src.Upstream)
 	defer fl.fromMember.Store(false)
 	peer := fl.f.peers.get(src.Addr)
 	defer fl.f.peers.put(src.Addr)
 	d := &download{
-		fl: fl, in: fl.in, src: src, req: req, client: client, peer: peer,
+		fl: fl, in: fl.in, src: src, req: req, client: client, peer: peer, enough: enough,
 		segs: newSegments(fl.parts.missing(fl.in), fl.segment()),
 	}
-	routed, reroute := context.WithCancelCause(fl.ctx)
-	defer reroute(nil)
-	fl.mu.Lock()
-	fl.reroute = reroute
-	fl.mu.Unlock()
-	if len(fl.yield) > 0 {
-		return &localError{errRerouted}
-	}
-	g, ctx := errgroup.WithContext(routed)
+	g, ctx := errgroup.WithContext(ctx)
 	d.wanted, d.drained = context.WithCancel(ctx)
 	defer d.drained()
 	streams := fl.f.cfg.Streams
@@ -126,12 +141,8 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 		}
 		return d.stream(ctx, 0)
 	})
-	err = g.Wait()
-	fl.upstream.Store(false)
-	if err != nil && errors.Is(context.Cause(routed), errRerouted) {
-		return &localError{errRerouted}
-	}
-	return err
+	defer fl.upstream.Store(false)
+	return g.Wait()
 }
 
 var (
@@ -157,7 +168,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 			client, spreads = d.connect(n), false
 		}
 		seg, ok := d.segs.next(f.link.requestSize(d.wish(0, 0)))
-		if !ok {
+		if !ok || d.enough != nil && d.enough() {
 			d.drained()
 			return nil
 		}
@@ -181,6 +192,7 @@ func (d *download) connect(n int) transferv1.TransferServiceClient {
 	}
 	stream, err := client.Fetch(d.wanted, &transferv1.FetchRequest{
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(), Digest: d.fl.digest, Size: d.fl.size, Offset: d.fl.size,
+		Delta: d.req.Delta.Message(),
 	})
 	if err == nil {
 		_, err = stream.Recv()
@@ -250,7 +262,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
 		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
 		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
-		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left,
+		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, Delta: d.req.Delta.Message(),
 	})
 	if err != nil {
 		return wireError(ctx, err)
@@ -292,6 +304,9 @@ func (d *download) take(r *request, m *piece) error {
 		return err
 	}
 	r.turn.got(int64(n))
+	if d.src.Upstream {
+		fl.f.link.measure(&d.sample, int64(n))
+	}
 	d.accepted()
 	before := fl.parts.kept(r.pos)
 	err := m.each(func(p []byte) error {
@@ -320,6 +335,11 @@ func (d *download) received(off int64, n int) {
 		d.fl.f.metrics.resent.WithLabelValues(resentPassed).Add(float64(n))
 	}
 	d.fl.meter.add(n)
+	if d.src.Upstream {
+		if d.fl.uncounted.Add(int64(n)); d.req.Delta == (Delta{}) || d.fl.rebuilds.Load() {
+			d.fl.countLink()
+		}
+	}
 }
 
 // count records bytes received from a source.

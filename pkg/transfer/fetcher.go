@@ -37,6 +37,7 @@ type Request struct {
 	Root            string // digest of the record's target or of a referrer
 	Digest          string // of the blob
 	Size            int64  // of the blob, according to its descriptor
+	Delta           Delta  // set if the blob is a delta
 }
 
 // Purpose returns the record that needs the blob.
@@ -66,6 +67,9 @@ type FetcherConfig struct {
 	// DialMore is Dial for the n-th additional connection to an address, from 1 on. A large blob uses them on a long
 	// link, with twice as many streams. It may be nil.
 	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
+	// Rebuild may rebuild a blob from a delta. If it returns nil without having done so, the whole blob is requested. An
+	// error counts as one of the source. It may be nil.
+	Rebuild func(context.Context, *Rebuild) error
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
 	// Rank returns the rank of a request now. It is called often, and must not block. If it is nil, all requests have

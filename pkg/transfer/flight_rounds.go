@@ -122,7 +122,7 @@ func (fl *flight) round(req Request) error {
 			}
 			all.add(src, failed.err)
 		}
-		if _, stopped := StopOf(all); stopped {
+		if _, stopped := StopOf(all); stopped || req.Delta != (Delta{}) {
 			break // the content is not lost
 		}
 	}
@@ -143,7 +143,13 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		return &sourceError{fmt.Errorf("%w: not asked again before %s", ErrBadSource,
 			t.UTC().Format(time.RFC3339))}
 	}
-	err := src.Blame(fl.downloadFrom(src, req))
+	rebuilt, err := fl.rebuild(src, req)
+	if rebuilt {
+		return nil
+	}
+	if err == nil {
+		err = src.Blame(fl.downloadFrom(src, req))
+	}
 	if fl.ctx.Err() != nil {
 		return context.Cause(fl.ctx)
 	}
@@ -226,6 +232,11 @@ func (fl *flight) handleCorruptSource(src Source, cause error) error {
 		return nil // none of the content is from this source
 	}
 	fl.f.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
+	return fl.dropContent(cause)
+}
+
+// dropContent drops all that has arrived, since some of it is corrupt. An error ends the flight.
+func (fl *flight) dropContent(cause error) error {
 	fl.parts = newAssembler(fl.size)
 	if fl.passing {
 		return fmt.Errorf("%w: %w", ErrCorrupt, cause)

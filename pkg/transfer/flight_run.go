@@ -37,7 +37,11 @@ type flight struct {
 	parts      *assembler // only the flight's goroutine replaces it, while no stream runs
 	ranking    sync.Mutex // of updateRank
 	ranked     atomic.Pointer[Rank]
-	later      atomic.Bool // waits until a source has the complete blob
+	later      atomic.Bool  // waits until a source has the complete blob
+	rebuilds   atomic.Bool  // it is a delta from which this site rebuilds a blob
+	uncounted  atomic.Int64 // bytes from outside the group: see countLink
+	// deltaFailures counts towards deltaTries. Only the flight's goroutine uses it.
+	deltaFailures int
 	// A passing flight streams the blob through a window, starting at byte from. The bytes before passed have
 	// come through a window before.
 	passing      bool
@@ -58,6 +62,7 @@ type flight struct {
 	window  *store.Window // of a passing flight, while it may be read
 	pin     *store.Reader // prevents eviction while the flight has a holder
 	gave    map[Source]int64
+	saved   int64
 	source  Source
 	lastErr error
 	reroute context.CancelCauseFunc // ends the download; nil: there is none
@@ -195,6 +200,7 @@ func (fl *flight) run() {
 	}
 	fl.f.metrics.flights.WithLabelValues(result).Inc()
 	fl.f.metrics.active.Dec()
+	fl.countLink()
 
 	f := fl.f
 	f.mu.Lock()
@@ -256,11 +262,13 @@ func (fl *flight) attempt() error {
 	} else if whole, err := fl.openWhole(); whole || err != nil {
 		return err
 	}
-	release, err := fl.f.slots.acquire(fl)
-	if err != nil {
-		return err
+	if fl.request(0).Delta == (Delta{}) { // its target has a slot, here or further down
+		release, err := fl.f.slots.acquire(fl)
+		if err != nil {
+			return err
+		}
+		defer release()
 	}
-	defer release()
 	if fl.passing {
 		return fl.rounds()
 	}

@@ -11,10 +11,16 @@ const (
 	resentMismatch = "mismatch" // content that did not match its digest
 	resentEvicted  = "evicted"  // fetched before, but evicted from the spool since
 	resentPassed   = "passed"   // came through a window before, which keeps nothing
+	resentDelta    = "delta"    // a delta that did not give its target
+
+	linkBlob      = "blob"
+	linkDelta     = "delta"     // from which this site rebuilds a blob
+	linkForwarded = "forwarded" // a delta that only sites below need
 )
 
 type fetchMetrics struct {
 	received *prometheus.CounterVec
+	link     *prometheus.CounterVec
 	resent   *prometheus.CounterVec
 	flights  *prometheus.CounterVec
 	errors   *prometheus.CounterVec
@@ -33,6 +39,9 @@ func newFetchMetrics(r prometheus.Registerer) (*fetchMetrics, error) {
 		received: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fanout_transfer_received_bytes_total", Help: "Bytes of blobs received, by kind of source.",
 		}, []string{"source"}),
+		link: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fanout_transfer_link_bytes_total", Help: "Bytes of content received from outside the group, by reason.",
+		}, []string{"reason"}),
 		resent: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fanout_transfer_resent_bytes_total",
 			Help: "Bytes that had to be received again, by reason.",
@@ -53,7 +62,7 @@ func newFetchMetrics(r prometheus.Registerer) (*fetchMetrics, error) {
 			Buckets: prometheus.ExponentialBuckets(0.01, 4, 11), // 10 ms to 2.9 h
 		}),
 	}
-	return m, register(r, m.received, m.resent, m.flights, m.errors, m.active, m.duration)
+	return m, register(r, m.received, m.link, m.resent, m.flights, m.errors, m.active, m.duration)
 }
 
 func newServeMetrics(r prometheus.Registerer) (*serveMetrics, error) {

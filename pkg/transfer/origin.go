@@ -142,7 +142,7 @@ func readPresent(r *store.Reader, p []byte, off int64) (int, error) {
 // fromLocal opens the blob in the own registry. It also reads the first byte, because some registries fail
 // only then.
 func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
-	if s.cfg.Local == nil {
+	if s.cfg.Local == nil || req.GetDelta() != nil {
 		return nil, ErrNotFound
 	}
 	if req.GetOffset() == 0 || end == req.GetSize() { // once or twice per blob

@@ -53,7 +53,7 @@ func requestOf(req *transferv1.FetchRequest) Request {
 	p := req.GetPurpose()
 	return Request{
 		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(),
-		Digest: req.GetDigest(), Size: req.GetSize(),
+		Digest: req.GetDigest(), Size: req.GetSize(), Delta: DeltaOf(req.GetDelta()),
 	}
 }
 

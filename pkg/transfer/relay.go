@@ -165,7 +165,9 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 
 // relayedBytes counts bytes that are being relayed.
 func (f *Fetcher) relayedBytes(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
-	f.count(src, peer, n)
+	if f.count(src, peer, n); src.Upstream {
+		f.metrics.link.WithLabelValues(linkBlob).Add(float64(n))
+	}
 	f.mu.Lock()
 	f.notePassed(digest, off+int64(n))
 	f.mu.Unlock()

@@ -29,6 +29,9 @@ type scheduler struct {
 	served  map[string]int64 // by group: where its last turn ended, on the scale of front
 	front   int64            // where the last turn began that was chosen by the order
 	timer   *time.Timer      // for the limits
+
+	carries   int64 // bytes per second: see capacity.go
+	carriedAt time.Time
 }
 
 // wish is what a turn is asked for.
@@ -231,6 +234,16 @@ func (s *scheduler) stopped() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.budget.Limited && s.budget.Rate <= 0
+}
+
+// stops returns the error with which the budget refuses content of a rank, or nil.
+func (s *scheduler) stops(r Rank) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.budget.Stop.Reason == "" || !s.budgets(&turn{wish: wish{budgeted: true}, ranked: r}) {
+		return nil
+	}
+	return s.budget.Stop
 }
 
 // reorder is called when a rank has risen. A source that keeps a request waiting must learn the new priority.

@@ -69,6 +69,8 @@ type ServerConfig struct {
 	// Project describes a project of Harbor at headquarters, after it has checked the caller. If it is nil, no project
 	// is known.
 	Project func(ctx context.Context, req *transferv1.DescribeProjectRequest) (*transferv1.DescribeProjectResponse, error)
+	// Deltas has the deltas. If it is nil, there are none.
+	Deltas Deltas
 	// Fellow reports whether the caller is a member of this group. If it is nil, the group's name is compared
 	// with Self's.
 	Fellow func(caller *transferv1.Caller) bool
@@ -163,7 +165,7 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 		return err
 	}
 	ctx := stream.Context()
-	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), true, req.GetDigest()); err != nil {
+	if err := s.authorizeFetch(ctx, req); err != nil {
 		return err
 	}
 	if req.GetOffset() == end {

@@ -143,6 +143,7 @@ func (f *Fetcher) firstByte(ctx context.Context, src Source, req Request) error 
 		Caller:  f.cfg.Self,
 		Purpose: req.Purpose(),
 		Digest:  req.Digest, Size: req.Size, Length: min(req.Size, 1), ReadThrough: src.ReadThrough,
+		Delta: req.Delta.Message(),
 	})
 	if err != nil {
 		return fromStatus(err)

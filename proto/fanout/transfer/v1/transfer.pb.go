@@ -241,7 +241,9 @@ type FetchRequest struct {
 	// own record is.
 	Priority Priority `protobuf:"varint,10,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
 	// left is how many bytes of the whole image the caller lacks. 0: not known.
-	Left          int64 `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
+	Left int64 `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
+	// delta is set if digest and size are those of a delta that OfferDelta has returned.
+	Delta         *Delta `protobuf:"bytes,12,opt,name=delta,proto3" json:"delta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,6 +355,242 @@ func (x *FetchRequest) GetLeft() int64 {
 	return 0
 }
 
+func (x *FetchRequest) GetDelta() *Delta {
+	if x != nil {
+		return x.Delta
+	}
+	return nil
+}
+
+// Delta names a delta between two blobs of one repository.
+type Delta struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// base is the digest of the blob that the caller has.
+	Base string `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
+	// target is the digest of the blob that the caller needs.
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// target_size is its size in bytes.
+	TargetSize int64 `protobuf:"varint,3,opt,name=target_size,json=targetSize,proto3" json:"target_size,omitempty"`
+	// libraries has a bit for each compression library whose known vectors the caller has reproduced.
+	Libraries     uint64 `protobuf:"varint,4,opt,name=libraries,proto3" json:"libraries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Delta) Reset() {
+	*x = Delta{}
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Delta) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Delta) ProtoMessage() {}
+
+func (x *Delta) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Delta.ProtoReflect.Descriptor instead.
+func (*Delta) Descriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Delta) GetBase() string {
+	if x != nil {
+		return x.Base
+	}
+	return ""
+}
+
+func (x *Delta) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *Delta) GetTargetSize() int64 {
+	if x != nil {
+		return x.TargetSize
+	}
+	return 0
+}
+
+func (x *Delta) GetLibraries() uint64 {
+	if x != nil {
+		return x.Libraries
+	}
+	return 0
+}
+
+// OfferDeltaRequest asks for a delta.
+type OfferDeltaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// caller is the calling site.
+	Caller *Caller `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	// purpose is the record for which the target is needed.
+	Purpose *Purpose `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
+	// delta names the delta.
+	Delta *Delta `protobuf:"bytes,3,opt,name=delta,proto3" json:"delta,omitempty"`
+	// make means that the caller wants the delta. The answer comes when it is made, or after ten seconds. Without make,
+	// the answer may be an estimate.
+	Make bool `protobuf:"varint,4,opt,name=make,proto3" json:"make,omitempty"`
+	// priority is as in FetchRequest.
+	Priority      Priority `protobuf:"varint,5,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfferDeltaRequest) Reset() {
+	*x = OfferDeltaRequest{}
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfferDeltaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfferDeltaRequest) ProtoMessage() {}
+
+func (x *OfferDeltaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfferDeltaRequest.ProtoReflect.Descriptor instead.
+func (*OfferDeltaRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *OfferDeltaRequest) GetCaller() *Caller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+func (x *OfferDeltaRequest) GetPurpose() *Purpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return nil
+}
+
+func (x *OfferDeltaRequest) GetDelta() *Delta {
+	if x != nil {
+		return x.Delta
+	}
+	return nil
+}
+
+func (x *OfferDeltaRequest) GetMake() bool {
+	if x != nil {
+		return x.Make
+	}
+	return false
+}
+
+func (x *OfferDeltaRequest) GetPriority() Priority {
+	if x != nil {
+		return x.Priority
+	}
+	return Priority_PRIORITY_UNSPECIFIED
+}
+
+// OfferDeltaResponse describes a delta.
+type OfferDeltaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is the digest of the delta. It is empty until the delta is made, and the other fields are then estimates.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// size is the size of the delta in bytes.
+	Size int64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
+	// wait_seconds is how long it takes until the delta is made.
+	WaitSeconds float64 `protobuf:"fixed64,3,opt,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty"`
+	// rebuild_seconds is how long one ordinary core needs to rebuild the target.
+	RebuildSeconds float64 `protobuf:"fixed64,4,opt,name=rebuild_seconds,json=rebuildSeconds,proto3" json:"rebuild_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *OfferDeltaResponse) Reset() {
+	*x = OfferDeltaResponse{}
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfferDeltaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfferDeltaResponse) ProtoMessage() {}
+
+func (x *OfferDeltaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfferDeltaResponse.ProtoReflect.Descriptor instead.
+func (*OfferDeltaResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *OfferDeltaResponse) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *OfferDeltaResponse) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *OfferDeltaResponse) GetWaitSeconds() float64 {
+	if x != nil {
+		return x.WaitSeconds
+	}
+	return 0
+}
+
+func (x *OfferDeltaResponse) GetRebuildSeconds() float64 {
+	if x != nil {
+		return x.RebuildSeconds
+	}
+	return 0
+}
+
 // FetchResponse contains the next bytes of the blob.
 type FetchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -372,7 +610,7 @@ type FetchResponse struct {
 
 func (x *FetchResponse) Reset() {
 	*x = FetchResponse{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[3]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +622,7 @@ func (x *FetchResponse) String() string {
 func (*FetchResponse) ProtoMessage() {}
 
 func (x *FetchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[3]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +635,7 @@ func (x *FetchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchResponse.ProtoReflect.Descriptor instead.
 func (*FetchResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{3}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FetchResponse) GetOffset() int64 {
@@ -445,7 +683,7 @@ type FindMissingRequest struct {
 
 func (x *FindMissingRequest) Reset() {
 	*x = FindMissingRequest{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[4]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +695,7 @@ func (x *FindMissingRequest) String() string {
 func (*FindMissingRequest) ProtoMessage() {}
 
 func (x *FindMissingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[4]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +708,7 @@ func (x *FindMissingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{4}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FindMissingRequest) GetCaller() *Caller {
@@ -518,7 +756,7 @@ type FindMissingResponse struct {
 
 func (x *FindMissingResponse) Reset() {
 	*x = FindMissingResponse{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[5]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +768,7 @@ func (x *FindMissingResponse) String() string {
 func (*FindMissingResponse) ProtoMessage() {}
 
 func (x *FindMissingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[5]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +781,7 @@ func (x *FindMissingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{5}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FindMissingResponse) GetMissing() []string {
@@ -584,7 +822,7 @@ type ManifestsRequest struct {
 
 func (x *ManifestsRequest) Reset() {
 	*x = ManifestsRequest{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[6]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -596,7 +834,7 @@ func (x *ManifestsRequest) String() string {
 func (*ManifestsRequest) ProtoMessage() {}
 
 func (x *ManifestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[6]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -609,7 +847,7 @@ func (x *ManifestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManifestsRequest.ProtoReflect.Descriptor instead.
 func (*ManifestsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{6}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ManifestsRequest) GetCaller() *Caller {
@@ -651,7 +889,7 @@ type ManifestsResponse struct {
 
 func (x *ManifestsResponse) Reset() {
 	*x = ManifestsResponse{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[7]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +901,7 @@ func (x *ManifestsResponse) String() string {
 func (*ManifestsResponse) ProtoMessage() {}
 
 func (x *ManifestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[7]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +914,7 @@ func (x *ManifestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManifestsResponse.ProtoReflect.Descriptor instead.
 func (*ManifestsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{7}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ManifestsResponse) GetManifest() *Manifest {
@@ -699,7 +937,7 @@ type DescribeProjectRequest struct {
 
 func (x *DescribeProjectRequest) Reset() {
 	*x = DescribeProjectRequest{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[8]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +949,7 @@ func (x *DescribeProjectRequest) String() string {
 func (*DescribeProjectRequest) ProtoMessage() {}
 
 func (x *DescribeProjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[8]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +962,7 @@ func (x *DescribeProjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeProjectRequest.ProtoReflect.Descriptor instead.
 func (*DescribeProjectRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{8}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DescribeProjectRequest) GetCaller() *Caller {
@@ -754,7 +992,7 @@ type DescribeProjectResponse struct {
 
 func (x *DescribeProjectResponse) Reset() {
 	*x = DescribeProjectResponse{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[9]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +1004,7 @@ func (x *DescribeProjectResponse) String() string {
 func (*DescribeProjectResponse) ProtoMessage() {}
 
 func (x *DescribeProjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[9]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +1017,7 @@ func (x *DescribeProjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeProjectResponse.ProtoReflect.Descriptor instead.
 func (*DescribeProjectResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{9}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DescribeProjectResponse) GetMetadata() map[string]string {
@@ -811,7 +1049,7 @@ type Manifest struct {
 
 func (x *Manifest) Reset() {
 	*x = Manifest{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[10]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +1061,7 @@ func (x *Manifest) String() string {
 func (*Manifest) ProtoMessage() {}
 
 func (x *Manifest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[10]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +1074,7 @@ func (x *Manifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manifest.ProtoReflect.Descriptor instead.
 func (*Manifest) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{10}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Manifest) GetMediaType() string {
@@ -874,7 +1112,7 @@ type OlderVersion struct {
 
 func (x *OlderVersion) Reset() {
 	*x = OlderVersion{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[11]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1124,7 @@ func (x *OlderVersion) String() string {
 func (*OlderVersion) ProtoMessage() {}
 
 func (x *OlderVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[11]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1137,7 @@ func (x *OlderVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OlderVersion.ProtoReflect.Descriptor instead.
 func (*OlderVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{11}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *OlderVersion) GetSite() string {
@@ -933,7 +1171,7 @@ type Stop struct {
 
 func (x *Stop) Reset() {
 	*x = Stop{}
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1183,7 @@ func (x *Stop) String() string {
 func (*Stop) ProtoMessage() {}
 
 func (x *Stop) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[12]
+	mi := &file_fanout_transfer_v1_transfer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1196,7 @@ func (x *Stop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stop.ProtoReflect.Descriptor instead.
 func (*Stop) Descriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{12}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Stop) GetReason() string {
@@ -1003,7 +1241,7 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x04root\x18\x04 \x01(\tR\x04root\"2\n" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"\x87\x03\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\"\xb8\x03\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -1016,7 +1254,25 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x0ereport_waiting\x18\t \x01(\bR\rreportWaiting\x128\n" +
 	"\bpriority\x18\n" +
 	" \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
-	"\x04left\x18\v \x01(\x03R\x04left\"m\n" +
+	"\x04left\x18\v \x01(\x03R\x04left\x12/\n" +
+	"\x05delta\x18\f \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\"r\n" +
+	"\x05Delta\x12\x12\n" +
+	"\x04base\x18\x01 \x01(\tR\x04base\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1f\n" +
+	"\vtarget_size\x18\x03 \x01(\x03R\n" +
+	"targetSize\x12\x1c\n" +
+	"\tlibraries\x18\x04 \x01(\x04R\tlibraries\"\xfd\x01\n" +
+	"\x11OfferDeltaRequest\x122\n" +
+	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
+	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12/\n" +
+	"\x05delta\x18\x03 \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\x12\x12\n" +
+	"\x04make\x18\x04 \x01(\bR\x04make\x128\n" +
+	"\bpriority\x18\x05 \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\"\x8c\x01\n" +
+	"\x12OfferDeltaResponse\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
+	"\x04size\x18\x02 \x01(\x03R\x04size\x12!\n" +
+	"\fwait_seconds\x18\x03 \x01(\x01R\vwaitSeconds\x12'\n" +
+	"\x0frebuild_seconds\x18\x04 \x01(\x01R\x0erebuildSeconds\"m\n" +
 	"\rFetchResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
@@ -1068,12 +1324,14 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x10PRIORITY_BACKLOG\x10\x01\x12\x11\n" +
 	"\rPRIORITY_PUSH\x10\x02\x12\x14\n" +
 	"\x10PRIORITY_ROLLOUT\x10\x03\x12\x13\n" +
-	"\x0fPRIORITY_URGENT\x10\x042\x89\x03\n" +
+	"\x0fPRIORITY_URGENT\x10\x042\xe6\x03\n" +
 	"\x0fTransferService\x12N\n" +
 	"\x05Fetch\x12 .fanout.transfer.v1.FetchRequest\x1a!.fanout.transfer.v1.FetchResponse0\x01\x12^\n" +
 	"\vFindMissing\x12&.fanout.transfer.v1.FindMissingRequest\x1a'.fanout.transfer.v1.FindMissingResponse\x12Z\n" +
 	"\tManifests\x12$.fanout.transfer.v1.ManifestsRequest\x1a%.fanout.transfer.v1.ManifestsResponse0\x01\x12j\n" +
-	"\x0fDescribeProject\x12*.fanout.transfer.v1.DescribeProjectRequest\x1a+.fanout.transfer.v1.DescribeProjectResponseBAZ?github.com/fanout-io/fanout/proto/fanout/transfer/v1;transferv1b\x06proto3"
+	"\x0fDescribeProject\x12*.fanout.transfer.v1.DescribeProjectRequest\x1a+.fanout.transfer.v1.DescribeProjectResponse\x12[\n" +
+	"\n" +
+	"OfferDelta\x12%.fanout.transfer.v1.OfferDeltaRequest\x1a&.fanout.transfer.v1.OfferDeltaResponseBAZ?github.com/fanout-io/fanout/proto/fanout/transfer/v1;transferv1b\x06proto3"
 
 var (
 	file_fanout_transfer_v1_transfer_proto_rawDescOnce sync.Once
@@ -1088,48 +1346,58 @@ func file_fanout_transfer_v1_transfer_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_transfer_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fanout_transfer_v1_transfer_proto_goTypes = []any{
 	(Priority)(0),                   // 0: fanout.transfer.v1.Priority
 	(*Purpose)(nil),                 // 1: fanout.transfer.v1.Purpose
 	(*Caller)(nil),                  // 2: fanout.transfer.v1.Caller
 	(*FetchRequest)(nil),            // 3: fanout.transfer.v1.FetchRequest
-	(*FetchResponse)(nil),           // 4: fanout.transfer.v1.FetchResponse
-	(*FindMissingRequest)(nil),      // 5: fanout.transfer.v1.FindMissingRequest
-	(*FindMissingResponse)(nil),     // 6: fanout.transfer.v1.FindMissingResponse
-	(*ManifestsRequest)(nil),        // 7: fanout.transfer.v1.ManifestsRequest
-	(*ManifestsResponse)(nil),       // 8: fanout.transfer.v1.ManifestsResponse
-	(*DescribeProjectRequest)(nil),  // 9: fanout.transfer.v1.DescribeProjectRequest
-	(*DescribeProjectResponse)(nil), // 10: fanout.transfer.v1.DescribeProjectResponse
-	(*Manifest)(nil),                // 11: fanout.transfer.v1.Manifest
-	(*OlderVersion)(nil),            // 12: fanout.transfer.v1.OlderVersion
-	(*Stop)(nil),                    // 13: fanout.transfer.v1.Stop
-	nil,                             // 14: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	(*Delta)(nil),                   // 4: fanout.transfer.v1.Delta
+	(*OfferDeltaRequest)(nil),       // 5: fanout.transfer.v1.OfferDeltaRequest
+	(*OfferDeltaResponse)(nil),      // 6: fanout.transfer.v1.OfferDeltaResponse
+	(*FetchResponse)(nil),           // 7: fanout.transfer.v1.FetchResponse
+	(*FindMissingRequest)(nil),      // 8: fanout.transfer.v1.FindMissingRequest
+	(*FindMissingResponse)(nil),     // 9: fanout.transfer.v1.FindMissingResponse
+	(*ManifestsRequest)(nil),        // 10: fanout.transfer.v1.ManifestsRequest
+	(*ManifestsResponse)(nil),       // 11: fanout.transfer.v1.ManifestsResponse
+	(*DescribeProjectRequest)(nil),  // 12: fanout.transfer.v1.DescribeProjectRequest
+	(*DescribeProjectResponse)(nil), // 13: fanout.transfer.v1.DescribeProjectResponse
+	(*Manifest)(nil),                // 14: fanout.transfer.v1.Manifest
+	(*OlderVersion)(nil),            // 15: fanout.transfer.v1.OlderVersion
+	(*Stop)(nil),                    // 16: fanout.transfer.v1.Stop
+	nil,                             // 17: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
 }
 var file_fanout_transfer_v1_transfer_proto_depIdxs = []int32{
 	2,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
 	1,  // 1: fanout.transfer.v1.FetchRequest.purpose:type_name -> fanout.transfer.v1.Purpose
 	0,  // 2: fanout.transfer.v1.FetchRequest.priority:type_name -> fanout.transfer.v1.Priority
-	2,  // 3: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 4: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	2,  // 5: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 6: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	11, // 7: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
-	2,  // 8: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
-	14, // 9: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
-	3,  // 10: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
-	5,  // 11: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
-	7,  // 12: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
-	9,  // 13: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
-	4,  // 14: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
-	6,  // 15: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
-	8,  // 16: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
-	10, // 17: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
-	14, // [14:18] is the sub-list for method output_type
-	10, // [10:14] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	4,  // 3: fanout.transfer.v1.FetchRequest.delta:type_name -> fanout.transfer.v1.Delta
+	2,  // 4: fanout.transfer.v1.OfferDeltaRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 5: fanout.transfer.v1.OfferDeltaRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	4,  // 6: fanout.transfer.v1.OfferDeltaRequest.delta:type_name -> fanout.transfer.v1.Delta
+	0,  // 7: fanout.transfer.v1.OfferDeltaRequest.priority:type_name -> fanout.transfer.v1.Priority
+	2,  // 8: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 9: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	2,  // 10: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
+	1,  // 11: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	14, // 12: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
+	2,  // 13: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
+	17, // 14: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	3,  // 15: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
+	8,  // 16: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
+	10, // 17: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
+	12, // 18: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
+	5,  // 19: fanout.transfer.v1.TransferService.OfferDelta:input_type -> fanout.transfer.v1.OfferDeltaRequest
+	7,  // 20: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
+	9,  // 21: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
+	11, // 22: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
+	13, // 23: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
+	6,  // 24: fanout.transfer.v1.TransferService.OfferDelta:output_type -> fanout.transfer.v1.OfferDeltaResponse
+	20, // [20:25] is the sub-list for method output_type
+	15, // [15:20] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_fanout_transfer_v1_transfer_proto_init() }
@@ -1143,7 +1411,7 @@ func file_fanout_transfer_v1_transfer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_transfer_v1_transfer_proto_rawDesc), len(file_fanout_transfer_v1_transfer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

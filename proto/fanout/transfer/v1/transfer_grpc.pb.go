@@ -25,6 +25,7 @@ const (
 	TransferService_FindMissing_FullMethodName     = "/fanout.transfer.v1.TransferService/FindMissing"
 	TransferService_Manifests_FullMethodName       = "/fanout.transfer.v1.TransferService/Manifests"
 	TransferService_DescribeProject_FullMethodName = "/fanout.transfer.v1.TransferService/DescribeProject"
+	TransferService_OfferDelta_FullMethodName      = "/fanout.transfer.v1.TransferService/OfferDelta"
 )
 
 // TransferServiceClient is the client API for TransferService service.
@@ -47,6 +48,9 @@ type TransferServiceClient interface {
 	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
 	// is not known, for example because headquarters has another registry.
 	DescribeProject(ctx context.Context, in *DescribeProjectRequest, opts ...grpc.CallOption) (*DescribeProjectResponse, error)
+	// OfferDelta describes the delta that turns one blob of a repository into another. The first site on the way to
+	// headquarters that has both blobs makes it. NOT_FOUND: there is no delta from this base.
+	OfferDelta(ctx context.Context, in *OfferDeltaRequest, opts ...grpc.CallOption) (*OfferDeltaResponse, error)
 }
 
 type transferServiceClient struct {
@@ -115,6 +119,16 @@ func (c *transferServiceClient) DescribeProject(ctx context.Context, in *Describ
 	return out, nil
 }
 
+func (c *transferServiceClient) OfferDelta(ctx context.Context, in *OfferDeltaRequest, opts ...grpc.CallOption) (*OfferDeltaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfferDeltaResponse)
+	err := c.cc.Invoke(ctx, TransferService_OfferDelta_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TransferServiceServer is the server API for TransferService service.
 // All implementations must embed UnimplementedTransferServiceServer
 // for forward compatibility.
@@ -135,6 +149,9 @@ type TransferServiceServer interface {
 	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
 	// is not known, for example because headquarters has another registry.
 	DescribeProject(context.Context, *DescribeProjectRequest) (*DescribeProjectResponse, error)
+	// OfferDelta describes the delta that turns one blob of a repository into another. The first site on the way to
+	// headquarters that has both blobs makes it. NOT_FOUND: there is no delta from this base.
+	OfferDelta(context.Context, *OfferDeltaRequest) (*OfferDeltaResponse, error)
 	mustEmbedUnimplementedTransferServiceServer()
 }
 
@@ -156,6 +173,9 @@ func (UnimplementedTransferServiceServer) Manifests(*ManifestsRequest, grpc.Serv
 }
 func (UnimplementedTransferServiceServer) DescribeProject(context.Context, *DescribeProjectRequest) (*DescribeProjectResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DescribeProject not implemented")
+}
+func (UnimplementedTransferServiceServer) OfferDelta(context.Context, *OfferDeltaRequest) (*OfferDeltaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OfferDelta not implemented")
 }
 func (UnimplementedTransferServiceServer) mustEmbedUnimplementedTransferServiceServer() {}
 func (UnimplementedTransferServiceServer) testEmbeddedByValue()                         {}
@@ -236,6 +256,24 @@ func _TransferService_DescribeProject_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TransferService_OfferDelta_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OfferDeltaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransferServiceServer).OfferDelta(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TransferService_OfferDelta_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransferServiceServer).OfferDelta(ctx, req.(*OfferDeltaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // TransferService_ServiceDesc is the grpc.ServiceDesc for TransferService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -250,6 +288,10 @@ var TransferService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DescribeProject",
 			Handler:    _TransferService_DescribeProject_Handler,
+		},
+		{
+			MethodName: "OfferDelta",
+			Handler:    _TransferService_OfferDelta_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

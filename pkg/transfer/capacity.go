@@ -1,0 +1,72 @@
+package transfer
+
+import (
+	"time"
+
+	"golang.org/x/time/rate"
+)
+
+// The capacity of a link is measured during the download of a blob, since small requests say little about it. The
+// pacer's rate is not enough: one slow answer lowers that, and after deltas alone nothing would correct it.
+
+const (
+	// A sample needs leastSample and sampleTrips round trips, in which a connection reaches its rate, or else ampleSample
+	// bytes.
+	leastSample = 500 * time.Millisecond
+	sampleTrips = 20
+	ampleSample = 16 << 20
+	// capacityLasts is how long a measured capacity is believed.
+	capacityLasts = 24 * time.Hour
+)
+
+// sample is the measurement of one download. The lock of the scheduler guards it.
+type sample struct {
+	began   time.Time // of the first message
+	before  int64     // pacer.arrived at that time
+	brought int64     // bytes of this download since
+}
+
+// measure records a message of n bytes of a download from outside the group.
+func (s *scheduler) measure(m *sample, n int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	if m.began.IsZero() {
+		*m = sample{began: now, before: s.pacer.arrived}
+		return
+	}
+	m.brought += n
+	took := max(now.Sub(m.began), time.Millisecond)
+	if m.brought < ampleSample && (took < max(leastSample, sampleTrips*s.pacer.trip) || m.brought < 16*block) {
+		return
+	}
+	perSecond := float64(s.pacer.arrived-m.before) / took.Seconds()
+	if limit := s.lowestLimit(Rank{}); limit == rate.Inf || perSecond < 0.8*float64(limit) { // or it shows only the limit
+		s.carries, s.carriedAt = int64(perSecond), now
+	}
+}
+
+// capacity returns the bytes per second that the link and its limits let pass for a rank, or 0 if that is not known.
+func (s *scheduler) capacity(r Rank) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	most := s.lowestLimit(r)
+	if time.Since(s.carriedAt) < capacityLasts {
+		most = min(most, rate.Limit(s.carries))
+	}
+	if most == rate.Inf {
+		return 0
+	}
+	return max(int64(most), 1)
+}
+
+func (s *scheduler) lowestLimit(r Rank) rate.Limit {
+	most := rate.Inf
+	if s.configured.applies() {
+		most = s.configured.Limit()
+	}
+	if s.allowed.applies() && s.budgets(&turn{wish: wish{budgeted: true}, ranked: r}) {
+		most = min(most, s.allowed.Limit())
+	}
+	return most
+}
