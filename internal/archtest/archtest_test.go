@@ -45,6 +45,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/overview": 17, "pkg/agent/internal/rollout": 16, "pkg/agent/internal/upkeep": 16,
 	"pkg/agent/internal/keeper": 17, "pkg/agent/internal/sweep": 17, "pkg/agent/internal/report": 18,
 	"pkg/agent/internal/purge":     16,
+	"pkg/agent/internal/deltas":    16,
 	"pkg/agent/internal/seed":      18,
 	"pkg/agent/internal/diagnose":  18,
 	"pkg/agent/internal/links":     15,

@@ -29,6 +29,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
@@ -153,6 +154,7 @@ type Agent struct {
 	webhooks         *upkeep.Webhooks
 	rollouts         *rollout.Runner
 	throttle         *budgets.Throttle
+	deltas           *deltas.Site
 	issuer           *issuer.Service
 	links            *links.Site
 	health           *report.Health
@@ -263,6 +265,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g, gctx := errgroup.WithContext(ctx)
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
+	defer a.deltas.Close()
 	a.throttle.Hold()
 	g.Go(func() error { a.throttle.Run(gctx); return nil })
 	a.serve(serving, g, listeners)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/expiry"
@@ -19,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
@@ -83,13 +86,24 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 		Registry: a.registry, Checks: a.Checks, Store: a.Store, Platforms: a.desired.Platforms, Heavy: work.NewHeavy(),
 		Logger: a.Logger,
 	}
+	// A fetch may rebuild its blob from a delta, which is fetched in turn.
+	rebuild := func(ctx context.Context, r *transfer.Rebuild) error { return a.deltas.Rebuild(ctx, r) }
 	a.sites, err = source.NewSites(neighbors, a.content, a.refs,
-		transfer.FetcherConfig{Download: a.download, Logger: a.Logger, Registerer: a.Metrics})
+		transfer.FetcherConfig{Download: a.download, Rebuild: rebuild, Logger: a.Logger, Registerer: a.Metrics})
 	if err != nil {
 		return err
 	}
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
-	a.transfer, err = server.Transfer(transfer.ServerConfig{Upload: a.upload, Logger: a.Logger, Registerer: a.Metrics})
+	a.deltas, err = deltas.New(deltas.Deps{
+		Config: a.Config, Env: a.env, Content: server, Metrics: a.Metrics, Logger: a.Logger,
+		Saved: func(n int64) { a.Counts.Saved.WithLabelValues(metrics.SavedDelta).Add(float64(n)) },
+	})
+	if err != nil {
+		return err
+	}
+	a.transfer, err = server.Transfer(transfer.ServerConfig{
+		Upload: a.upload, Deltas: a.deltas, Logger: a.Logger, Registerer: a.Metrics,
+	})
 	a.throttle = &budgets.Throttle{
 		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
 		Unpark: a.Queue.Unpark, Logger: a.Logger,

@@ -28,6 +28,10 @@ const (
 	DefaultCopies = 2
 	// DefaultSpool is the size limit of the spool in bytes.
 	DefaultSpool Size = 20 << 30
+	// DefaultDeltaScratch is the size limit of the temporary files for deltas, and LeastDeltaMemory the lowest limit of
+	// the memory for one delta.
+	DefaultDeltaScratch Size = 20 << 30
+	LeastDeltaMemory    Size = 128 << 20
 	// leastSpool is the smallest recommended spool. In a smaller one, large blobs are transferred in small
 	// parts.
 	leastSpool Size = 256 << 20
@@ -61,6 +65,7 @@ type Config struct {
 	Drift     Drift             `yaml:"drift"`
 	Holds     Holds             `yaml:"holds"`
 	Limits    Limits            `yaml:"limits"`
+	Delta     string            `yaml:"delta"` // auto, always or never
 	TLS       TLS               `yaml:"tls"`
 	OIDC      OIDC              `yaml:"oidc"`
 	Authority Authority         `yaml:"authority"`
@@ -199,6 +204,9 @@ type Limits struct {
 	Download Rate `yaml:"download"`
 	Upload   Rate `yaml:"upload"`
 	Spool    Size `yaml:"spool"`
+	// DeltaMemory bounds the memory for making one delta, and DeltaScratch the temporary files of all deltas.
+	DeltaMemory  Size `yaml:"deltaMemory"`
+	DeltaScratch Size `yaml:"deltaScratch"`
 }
 
 // TLS names the files of the agent's identity, and the trust domain of its SPIFFE ID.
@@ -307,7 +315,8 @@ func defaults() Config {
 		Drift:     Drift{Changed: "repair", Deleted: "repair"},
 		Holds:     Holds{Duration: defaultHold, Staged: "pullable"},
 		Trust:     Trust{Records: "verify"},
-		Limits:    Limits{Spool: DefaultSpool},
+		Limits:    Limits{Spool: DefaultSpool, DeltaMemory: 2 * LeastDeltaMemory, DeltaScratch: DefaultDeltaScratch},
+		Delta:     "auto",
 		Authority: Authority{Lifetime: DefaultCertificate},
 	}
 }

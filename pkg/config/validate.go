@@ -327,6 +327,10 @@ func (c *Config) validatePolicy(v *validator) {
 	oneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")
 	oneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
 	oneOf("holds.staged", c.Holds.Staged, "pullable", "private")
+	oneOf("delta", cmp.Or(c.Delta, "auto"), "auto", "always", "never")
+	if m := c.Limits.DeltaMemory; m != 0 && m < LeastDeltaMemory {
+		v.fail("limits.deltaMemory", "is too small; write at least 128MiB, or turn deltas off with \"delta: never\"")
+	}
 	if d := c.Holds.Duration; d < time.Minute || d > 365*24*time.Hour {
 		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
 	}

@@ -28,6 +28,7 @@ type Counts struct {
 const (
 	SavedMounted = "mounted" // taken from another repository of the same registry
 	SavedPresent = "present" // in the repository already
+	SavedDelta   = "delta"   // rebuilt from a delta
 )
 
 func New() *Counts {
@@ -46,7 +47,7 @@ func New() *Counts {
 			Name: "fanout_delivery_last_success_timestamp_seconds", Help: "Last successful delivery of a ref; 0 if there was none.",
 		}),
 		Saved: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_delivery_saved_bytes_total", Help: "Bytes of blobs that did not have to be fetched, because they were mounted from another repository or present already.",
+			Name: "fanout_delivery_saved_bytes_total", Help: "Bytes of blobs that did not have to be fetched, because they were mounted from another repository, present already or rebuilt from a delta.",
 		}, []string{"how"}),
 		Sweep: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "fanout_sweep_duration_seconds", Help: "Duration of comparing the whole registry with the catalog.",
@@ -64,7 +65,7 @@ func New() *Counts {
 	for _, reason := range webhookReasons {
 		m.Webhooks.WithLabelValues(reason)
 	}
-	for _, how := range []string{SavedMounted, SavedPresent} {
+	for _, how := range []string{SavedMounted, SavedPresent, SavedDelta} {
 		m.Saved.WithLabelValues(how) // with 0, so that an increase has something to begin with
 	}
 	return m

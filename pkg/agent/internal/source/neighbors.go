@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/fnv"
@@ -68,8 +69,8 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		}
 		return members, nil
 	}
-	h := fnv.New32a() // different blobs come from different members of the parent group
-	_, _ = io.WriteString(h, req.Digest)
+	h := fnv.New32a()                                              // different blobs come from different members of the parent group
+	_, _ = io.WriteString(h, cmp.Or(req.Delta.Target, req.Digest)) // a delta is where it was offered
 	for i, count := 0, len(roster.Parents); i < count; i++ {
 		p := roster.Parents[(i+int(h.Sum32()%uint32(count)))%count]
 		s := transfer.Source{Site: p.Site, Addr: p.Addr, Upstream: true, ReadThrough: true}
@@ -78,6 +79,9 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		} else {
 			upstream = append(upstream, s)
 		}
+	}
+	if req.Delta != (transfer.Delta{}) {
+		members = nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()

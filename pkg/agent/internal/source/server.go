@@ -87,7 +87,7 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
 	}
 	r := requestOf(req.GetPurpose(), req.GetDigest())
-	r.Size = req.GetSize()
+	r.Size, r.Delta = req.GetSize(), transfer.DeltaOf(req.GetDelta())
 	return srv.Fetcher.Fetch(ctx, r)
 }
 

@@ -75,8 +75,8 @@ func (x *Sites) offerWindow(req transfer.Request, err error) error {
 	return &TooLargeError{Err: err, Window: &window{sites: x, req: req, sent: map[string]int64{}}}
 }
 
-// isLeaf reports whether no other site fetches content from this one.
-func (n *Neighbors) isLeaf() bool {
+// IsLeaf reports whether no other site fetches content from this one.
+func (n *Neighbors) IsLeaf() bool {
 	for range n.Node.Catalog().Groups() {
 		return false
 	}
@@ -119,7 +119,7 @@ func (b *spooled) Close(ctx context.Context, result error) map[string]int64 {
 				"digest", b.req.Digest, "error", err)
 		}
 	}
-	if result == nil && b.sites.isLeaf() && b.flight.Wait(ctx) == nil {
+	if result == nil && b.sites.IsLeaf() && b.flight.Wait(ctx) == nil {
 		defer spool.Evict(b.req.Digest)
 	}
 	defer b.flight.Release()

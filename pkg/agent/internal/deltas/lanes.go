@@ -1,0 +1,99 @@
+package deltas
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
+
+// longJob is the nominal processor time from which a job is long.
+const longJob = 20 * time.Second
+
+// lanes lets one short and one long job compute at a time, each on all cores. Higher priorities go first. It learns how
+// long this machine takes for a second of nominal processor time.
+type lanes struct {
+	mu       sync.Mutex
+	queues   [2][]*job // the first of each is running
+	slowness float64   // 0: not known
+}
+
+type job struct {
+	priority transferv1.Priority
+	cost     time.Duration // nominal
+	began    time.Time
+	ready    chan struct{}
+}
+
+func (l *lanes) queue(j *job) *[]*job { return &l.queues[min(j.cost/longJob, 1)] }
+
+// placeOf returns where a job is in its queue, or where it would go.
+func placeOf(queue []*job, j *job) int {
+	if i := slices.Index(queue, j); i >= 0 {
+		return i
+	}
+	i := len(queue)
+	for i > 1 && queue[i-1].priority < j.priority {
+		i--
+	}
+	return i
+}
+
+// run calls fn when it is the turn of a job.
+func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
+	j.ready = make(chan struct{})
+	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, placeOf(queue, j), j) })
+	defer l.change(j, func(queue []*job) []*job {
+		if err == nil && j.cost > 200*time.Millisecond {
+			l.slowness = (l.pace() + min(max(time.Since(j.began).Seconds()/j.cost.Seconds(), 0.1), 4*l.pace())) / 2
+		}
+		return slices.DeleteFunc(queue, func(other *job) bool { return other == j })
+	})
+	select {
+	case <-j.ready:
+		return fn()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// change edits the queue of a job, and starts the first one in it.
+func (l *lanes) change(j *job, edit func([]*job) []*job) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	queue := l.queue(j)
+	if *queue = edit(*queue); len(*queue) > 0 && (*queue)[0].began.IsZero() {
+		(*queue)[0].began = time.Now()
+		close((*queue)[0].ready)
+	}
+}
+
+func (l *lanes) pace() float64 { return cmp.Or(l.slowness, 1) }
+
+// until returns how long it takes until a job has ended, with those before it. A job that is overdue is expected to take
+// longer and longer.
+func (l *lanes) until(j *job) (sum time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	queue := *l.queue(j)
+	for _, one := range append(slices.Clone(queue[:placeOf(queue, j)]), j) {
+		takes := time.Duration(float64(one.cost) * l.pace())
+		if !one.began.IsZero() {
+			takes = max(takes-time.Since(one.began), time.Since(one.began)/4)
+		}
+		sum += takes
+	}
+	return sum
+}
+
+// forget lets what a busy hour has taught fade. Otherwise no job would run again that could correct it.
+func (l *lanes) forget() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.slowness > 1 {
+		l.slowness = 1 + (l.slowness-1)*0.9
+	}
+}
