@@ -1,0 +1,207 @@
+package reflate
+
+import "slices"
+
+// The styles of dynamic headers. The first two follow from the frequencies of the block's symbols.
+const (
+	goStyle = iota
+	zlibStyle
+	rawStyle
+)
+
+// predictHeader returns the code lengths that an encoder chooses, and writes its header after the block type.
+func predictHeader(style int, h histogram, w *bitWriter) (lengths codeLengths) {
+	build := heapLengths
+	if style == goStyle {
+		build = mergeLengths
+		if slices.Max(h[litSymbols:]) == 0 {
+			h[litSymbols] = 1
+		}
+	}
+	build(h[:litSymbols], 15, lengths[:litSymbols])
+	build(h[litSymbols:], 15, lengths[litSymbols:])
+	lit, dist := trimZeros(lengths[:litSymbols], 257), trimZeros(lengths[litSymbols:], 1)
+	runs := make([]run, 0, len(lengths))
+	if style == goStyle {
+		runs = appendRuns(runs, slices.Concat(lit, dist))
+	} else {
+		runs = appendRuns(appendRuns(runs, lit), dist)
+	}
+	var (
+		counts      [len(lengthOrder)]uint32
+		own, listed [len(lengthOrder)]uint8
+		codes       [len(lengthOrder)]uint16
+	)
+	for _, r := range runs {
+		counts[r.symbol]++
+	}
+	build(counts[:], 7, own[:])
+	canonical(own[:], codes[:])
+	for i, s := range lengthOrder {
+		listed[i] = own[s]
+	}
+	list := trimZeros(listed[:], 4)
+	w.put((len(lit)-257)|(len(dist)-1)<<5|(len(list)-4)<<10, 14)
+	for _, n := range list {
+		w.put(int(n), 3)
+	}
+	for _, r := range runs {
+		if w.put(int(codes[r.symbol]), uint(own[r.symbol])); r.symbol >= 16 {
+			span := repeats[r.symbol-16]
+			w.put(int(r.count)-int(span.base), uint(span.extra))
+		}
+	}
+	return lengths
+}
+
+func trimZeros(b []uint8, least int) []uint8 {
+	for len(b) > least && b[len(b)-1] == 0 {
+		b = b[:len(b)-1]
+	}
+	return b
+}
+
+// A run is a symbol of a dynamic header, which stands for count code lengths.
+type run struct{ symbol, count uint8 }
+
+// appendRuns codes lengths with the longest runs first.
+func appendRuns(runs []run, lengths []uint8) []run {
+	for i := 0; i < len(lengths); {
+		length, n := lengths[i], 1
+		for n < 138 && i+n < len(lengths) && lengths[i+n] == length {
+			n++
+		}
+		r := run{length, 1}
+		switch {
+		case length == 0 && n >= 11:
+			r = run{18, uint8(n)}
+		case length == 0 && n >= 3:
+			r = run{17, uint8(n)}
+		case n >= 3 && i > 0 && lengths[i-1] == length:
+			r = run{16, uint8(min(n, 6))}
+		}
+		runs, i = append(runs, r), i+int(r.count)
+	}
+	return runs
+}
+
+// mergeLengths chooses code lengths by the package-merge algorithm. It breaks ties as Go does: a package comes before a
+// symbol, and a lower symbol before a higher one.
+func mergeLengths(counts []uint32, limit int, lengths []uint8) {
+	leaves := make([]uint32, 0, litSymbols) // count<<9 | symbol
+	for s, n := range counts {
+		if n > 0 {
+			leaves, lengths[s] = append(leaves, n<<9|uint32(s)), 1
+		}
+	}
+	n := len(leaves)
+	if n <= 2 {
+		return
+	}
+	slices.Sort(leaves)
+	limit = min(limit, n-1)
+	var before [15][2 * litSymbols]uint16 // for each level and i, the leaves among its first i entries
+	below, list := make([]uint32, 0, 2*litSymbols), make([]uint32, 0, 2*litSymbols)
+	for level := range limit {
+		for leaf, pair := 0, 0; leaf < n || pair+1 < len(below); {
+			if pair+1 < len(below) && (leaf == n || below[pair]+below[pair+1] <= leaves[leaf]>>9) {
+				list, pair = append(list, below[pair]+below[pair+1]), pair+2
+			} else {
+				list, leaf = append(list, leaves[leaf]>>9), leaf+1
+			}
+			before[level][len(list)] = uint16(leaf)
+		}
+		below, list = list, below[:0]
+	}
+	for level, take := limit-1, 2*n-2; level >= 0; level-- {
+		taken := int(before[level][take])
+		for _, leaf := range leaves[:taken] {
+			lengths[leaf&511] = uint8(limit - level)
+		}
+		take = 2 * (take - taken)
+	}
+}
+
+// A node of a Huffman tree has a weight, which is its count above its height.
+type node struct {
+	weight uint32
+	id     uint16
+}
+
+func siftDown(heap []node, i int) {
+	v := heap[i]
+	for j := 2*i + 1; j < len(heap); i, j = j, 2*j+1 {
+		if j+1 < len(heap) && heap[j+1].weight <= heap[j].weight {
+			j++
+		}
+		if v.weight <= heap[j].weight {
+			break
+		}
+		heap[i] = heap[j]
+	}
+	heap[i] = v
+}
+
+// heapLengths chooses code lengths by Huffman's algorithm. It breaks ties and shortens long codes as zlib does.
+func heapLengths(counts []uint32, limit int, lengths []uint8) {
+	heap, top := make([]node, 0, litSymbols), -1
+	for s, n := range counts {
+		if n > 0 {
+			heap, top = append(heap, node{n << 8, uint16(s)}), s
+		}
+	}
+	for len(heap) < 2 { // zlib adds unused symbols, so that the code is complete
+		s := 0
+		if top < 2 {
+			top++
+			s = top
+		}
+		heap = append(heap, node{1 << 8, uint16(s)})
+	}
+	for i := len(heap)/2 - 1; i >= 0; i-- {
+		siftDown(heap, i)
+	}
+	var parent, depth [2 * litSymbols]uint16
+	order := make([]uint16, 0, 2*litSymbols) // the nodes, from the lightest one
+	for id := uint16(litSymbols); len(heap) > 1; id++ {
+		a := heap[0]
+		heap[0], heap = heap[len(heap)-1], heap[:len(heap)-1]
+		siftDown(heap, 0)
+		b := heap[0]
+		order, parent[a.id], parent[b.id] = append(order, a.id, b.id), id, id
+		heap[0] = node{a.weight&^255 + b.weight&^255 + max(a.weight&255, b.weight&255) + 1, id}
+		siftDown(heap, 0)
+	}
+	var perLength [17]int
+	excess := 0
+	for _, id := range slices.Backward(order) {
+		if depth[id] = depth[parent[id]] + 1; int(depth[id]) > limit {
+			depth[id], excess = uint16(limit), excess+1
+		}
+		if id < litSymbols {
+			lengths[id] = uint8(depth[id])
+			perLength[depth[id]]++
+		}
+	}
+	if excess == 0 {
+		return
+	}
+	for ; excess > 0; excess -= 2 {
+		n := limit - 1
+		for perLength[n] == 0 {
+			n--
+		}
+		perLength[n]--
+		perLength[n+1] += 2
+		perLength[limit]--
+	}
+	for _, id := range order {
+		if id < litSymbols {
+			for perLength[limit] == 0 {
+				limit--
+			}
+			lengths[id] = uint8(limit)
+			perLength[limit]--
+		}
+	}
+}

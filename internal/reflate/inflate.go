@@ -1,0 +1,245 @@
+package reflate
+
+import (
+	"bytes"
+	"encoding/binary"
+	"hash/crc32"
+	"io"
+)
+
+var errTruncated = decline("it is truncated")
+
+// A size says where segments end: between blocks once they have enough bytes or tokens, or else within a block.
+type size struct{ enoughPlain, enoughTokens, plain, tokens int }
+
+var fullSize = size{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, maxTokens}
+
+// An inflater parses a gzip blob into segments.
+type inflater struct {
+	bitReader
+	size      size
+	step      func(*segment) error // parses the next item; it is nil after the last one
+	history   []byte
+	raw       int    // bytes of item.raw in this segment
+	member    int64  // bytes of plain text in this member
+	sum       uint32 // their CRC-32
+	open      item   // the current Huffman block
+	lit, dist decoder
+}
+
+func newInflater(blob io.Reader, size size) *inflater {
+	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, size: size}
+	f.step = f.gzipHeader
+	return f
+}
+
+// next fills a segment, or returns io.EOF. After errTruncated the segment has the items before the cut.
+func (f *inflater) next(s *segment) error {
+	if f.step == nil {
+		return io.EOF
+	}
+	s.begin(f.history, 0)
+	s.phase, s.floor, f.raw = f.pos&7, int(max(0, int64(s.start)-f.member)), 0
+	for f.step != nil && len(s.plain()) < f.size.enoughPlain && len(s.tokens) < f.size.enoughTokens &&
+		len(s.items) < maxItems && f.raw < maxRaw-maxFrame {
+		f.fill()
+		from := len(s.text)
+		err := f.step(s)
+		if f.short() && f.err != io.EOF {
+			return readError("blob", f.err)
+		} else if f.short() {
+			return errTruncated
+		} else if err != nil {
+			return err
+		}
+		f.sum, f.member = crc32.Update(f.sum, crc32.IEEETable, s.text[from:]), f.member+int64(len(s.text)-from)
+	}
+	f.history = append(f.history[:0], s.tail()...)
+	return nil
+}
+
+// invalid returns the error for bits that make no sense. Near the end of the input they may be the arbitrary ones.
+func (f *inflater) invalid(why string) error {
+	if f.err != nil && f.pos+48 > 8*f.end {
+		f.pos = 8*f.end + 1
+	}
+	return decline(why)
+}
+
+func (f *inflater) add(s *segment, it item) {
+	s.items, f.raw = append(s.items, it), f.raw+len(it.raw)
+}
+
+func (f *inflater) gzipHeader(s *segment) error {
+	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
+	h := f.appendBytes(nil, 10)
+	if len(h) == 0 || !bytes.HasPrefix([]byte{0x1f, 0x8b, 8}, h[:min(len(h), 3)]) {
+		if f.err == nil || f.err == io.EOF {
+			f.pos = 0 // it is wrong, however short it is
+		}
+		return decline("it has bytes that are not a gzip member")
+	} else if f.short() {
+		return nil
+	}
+	if h[3]&hasExtra != 0 {
+		h = f.appendBytes(h, 2)
+		h = f.appendBytes(h, int(binary.LittleEndian.Uint16(h[len(h)-2:])))
+	}
+	for _, flag := range []byte{hasName, hasComment} {
+		for more := h[3]&flag != 0; more && !f.short() && len(h) <= maxFrame; more = h[len(h)-1] != 0 {
+			h = f.appendBytes(h, 1)
+		}
+	}
+	if h[3]&hasSum != 0 {
+		h = f.appendBytes(h, 2)
+	}
+	if len(h) > maxFrame {
+		return decline("a gzip header is longer than 128 KiB")
+	}
+	f.add(s, item{kind: framing, raw: h})
+	f.step = f.block
+	return nil
+}
+
+func (f *inflater) gzipTrailer(s *segment) error {
+	it := item{kind: framing, pad: f.take(-f.pos & 7)}
+	if it.raw = f.appendBytes(nil, 8); f.short() {
+		return nil
+	} else if load32(it.raw, 0) != f.sum || load32(it.raw, 4) != uint32(f.member) {
+		return decline("a gzip member has a wrong checksum or size")
+	}
+	f.add(s, it)
+	f.step, f.sum, f.member = f.gzipHeader, 0, 0
+	if f.fill(); f.pos == 8*f.end && f.err == io.EOF {
+		f.step = nil
+	}
+	return nil
+}
+
+func (f *inflater) endBlock(final bool) {
+	if f.step = f.block; final {
+		f.step = f.gzipTrailer
+	}
+}
+
+func (f *inflater) block(s *segment) error {
+	it, lengths := item{final: f.take(1) == 1, kind: f.take(2), first: true}, fixedCodes
+	switch it.kind {
+	case stored:
+		it.pad = f.take(-f.pos & 7)
+		n := f.take(16)
+		if n != f.take(16)^0xffff {
+			return decline("a stored block has a wrong length")
+		}
+		from := len(s.text)
+		s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
+		it.size = len(s.text) - from
+		f.add(s, it)
+		f.endBlock(it.final)
+		return nil
+	case dynamic:
+		again := f.bitReader
+		if !f.header(&lengths) {
+			return f.invalid("a block has an invalid header")
+		}
+		for it.raw = make([]byte, 0, (f.pos-again.pos+7)/8); again.pos < f.pos; {
+			it.raw = append(it.raw, byte(again.take(min(8, f.pos-again.pos))))
+		}
+	case framing:
+		return decline("a block has an invalid type")
+	}
+	known := it.kind == fixed && f.open.kind == fixed
+	if !known && (!f.lit.init(lengths[:litSymbols]) || !f.dist.init(lengths[litSymbols:])) {
+		return decline("a block has too many codes")
+	}
+	f.open, f.step = it, f.huffman
+	return nil
+}
+
+// huffman parses the open block until it ends, or the segment is full.
+func (f *inflater) huffman(s *segment) (err error) {
+	it, from, tokens := f.open, len(s.text), len(s.tokens)
+	floor := int(max(0, int64(from)-f.member))
+	for !it.last && err == nil && !f.short() {
+		room := min(s.start+f.size.plain-len(s.text), 16<<10)
+		count := min(f.size.tokens-len(s.tokens), 4<<10)
+		if room < maxMatch || count == 0 {
+			break
+		}
+		f.fill()
+		s.text, s.tokens = reserve(s.text, room+slack, maxText), reserve(s.tokens, count, maxTokens)
+		it.last, err = f.symbols(s, floor, len(s.text)+room-maxMatch, count)
+	}
+	it.size, it.tokens, f.open.first = len(s.text)-from, len(s.tokens)-tokens, false
+	f.add(s, it)
+	if it.last {
+		f.endBlock(it.final)
+	}
+	return err
+}
+
+// symbols decodes up to count tokens that start at or before the position stop. It reports whether the block has ended.
+func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err error) {
+	text, at := s.text[:cap(s.text)], len(s.text)
+	tokens, n := s.tokens[:len(s.tokens)+count], len(s.tokens)
+	in, pos, safe := f.buf, f.pos, 8*f.end
+	if f.err == nil {
+		safe -= 64
+	}
+	valid := true
+	for ; n < len(tokens) && at <= stop && pos <= safe; n++ {
+		b := load64(in, pos>>3) >> (pos & 7)
+		e := f.lit.table[b%(1<<tableBits)]
+		if e == 0 {
+			if e = f.lit.lookupLong(b); e == 0 {
+				valid = false
+				break
+			}
+		}
+		pos += int(e & 15)
+		symbol := e >> 4
+		if symbol < endOfBlock {
+			text[at], tokens[n] = byte(symbol), token(symbol)
+			at++
+			continue
+		}
+		if symbol == endOfBlock || symbol > 285 {
+			last, valid = symbol == endOfBlock, symbol == endOfBlock
+			break
+		}
+		b >>= e & 15
+		v := valueSpan[symbol]
+		value := int(v.base) + int(b&(1<<(v.extra&15)-1))
+		length := value - firstLength + 3
+		if length == maxMatch && symbol == 284 {
+			value = odd258
+		}
+		b >>= v.extra & 15
+		if e = f.dist.table[b%(1<<tableBits)]; e == 0 {
+			e = f.dist.lookupLong(b)
+		}
+		d := distSpan[e>>4%distSymbols]
+		dist := int(d.base) + int(b>>(e&15)&(1<<(d.extra&15)-1))
+		pos += int(v.extra + e&15 + d.extra)
+		if e == 0 || dist == 0 || at-dist < floor {
+			valid = false
+			break
+		}
+		tokens[n] = token(dist<<16 | value)
+		if dist >= 8 {
+			for i := at; i < at+length; i += 8 {
+				binary.LittleEndian.PutUint64(text[i:i+8:i+8], load64(text, i-dist))
+			}
+		} else {
+			for i := at; i < at+length; {
+				i += copy(text[i:at+length], text[at-dist:i])
+			}
+		}
+		at += length
+	}
+	s.text, s.tokens, f.pos = text[:at], tokens[:n], pos
+	if !valid {
+		return false, f.invalid("a block has an invalid code or distance")
+	}
+	return last, nil
+}

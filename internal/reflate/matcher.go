@@ -1,0 +1,162 @@
+package reflate
+
+import "math/bits"
+
+// A model describes a lazy match finder with hash chains.
+type model struct {
+	name     string
+	shortest int // the length of the shortest match: 4 with Go's hash and window, 3 with zlib's
+	good     int // after a match of this length, the next position gets a quarter of the tries
+	lazy     int // a match of this length is taken without a look at the next position
+	nice     int // a match of this length ends the search
+	tries    int // the most candidates of a search; 0 means that the model predicts nothing
+}
+
+const (
+	never = maxMatch + 1
+	other = 0 // the model for encoders that no other model fits
+)
+
+// A recipe names a model by its index. Split tries them in this order.
+var models = [...]model{
+	other: {name: "another encoder", shortest: 4},
+	{"Go, default level", 4, never, 16, 128, 128},
+	{"zlib, level 6", 3, 8, 16, 128, 128},
+	{"zlib, level 9", 3, 32, 258, 258, 4096},
+	{"Go, level 9", 4, never, 258, 258, 4096},
+	{"zlib, level 4", 3, 4, 4, 16, 16},
+	{"zlib, level 5", 3, 8, 16, 32, 32},
+	{"zlib, level 7", 3, 8, 32, 128, 256},
+	{"zlib, level 8", 3, 32, 128, 258, 1024},
+	{"Go, level 4", 4, never, 4, 16, 16},
+	{"Go, level 5", 4, never, 16, 32, 32},
+	{"Go, level 7", 4, never, 32, 128, 256},
+	{"Go, level 8", 4, never, 128, 258, 1024},
+}
+
+// A matcher predicts the tokens of a text.
+type matcher struct {
+	model
+	text   []byte // with its slack
+	floor  int    // no match starts before it
+	reach  int    // the longest distance
+	mask   uint32 // selects the bytes of a word that are hashed
+	hashed int    // the chains have the positions before it
+	ahead  token  // the match that made predict return a literal
+	steps  int    // work done, in candidates
+
+	head [1 << 17]uint32 // for each hash, 65536 + the last position
+	link [1 << 16]uint16 // for each position, the distance to the previous one in its chain
+	rank [1 << 16]uint16 // for each position, 1 + the rank of the previous one in its chain
+}
+
+func (m *matcher) reset(model model, s *segment) {
+	m.model, m.text, m.floor, m.hashed, m.steps = model, s.text[:len(s.text)+slack], s.floor, 0, 0
+	if m.reach, m.mask = window, 1<<32-1; model.shortest == 3 {
+		m.reach, m.mask = window-262, 1<<24-1
+	}
+	clear(m.head[:])
+}
+
+// index extends the chains beyond all matches at a position and the next one. It works in batches, so that its cache
+// misses overlap, and skips text that is out of reach.
+func (m *matcher) index(at int) {
+	text, from, to := m.text, max(m.hashed, at-window), min(at+4096, len(m.text)-slack)
+	m.hashed = at + 4096
+	if m.shortest == 3 {
+		for i := from; i < to; i++ {
+			v := load32(text, i)
+			m.insert(i, (v<<10^v>>3&0x1fe0^v>>16&255)&0x7fff)
+		}
+	} else {
+		for i := from; i < to; i++ {
+			m.insert(i, bits.ReverseBytes32(load32(text, i))*0x1e35a7bd>>15)
+		}
+	}
+	if m.tries > 0 {
+		for i := uint16(from); i != uint16(max(from, to)); i++ {
+			m.rank[i] = m.rank[i-m.link[i]] + 1
+		}
+	}
+}
+
+func (m *matcher) insert(i int, hash uint32) {
+	previous, this := m.head[hash], uint32(i+1<<16)
+	m.head[hash] = this
+	m.link[uint16(i)] = uint16(min(this-previous, 1<<16-1))
+}
+
+// common returns the length of the match between two positions, up to most.
+func common(text []byte, a, b, most int) int {
+	for n := 0; n < most; n += 8 {
+		if x := load64(text, a+n) ^ load64(text, b+n); x != 0 {
+			return min(n+bits.TrailingZeros64(x)>>3, most)
+		}
+	}
+	return most
+}
+
+// find returns the nearest of the longest matches among the first tries candidates, or 0 if none is longer than best.
+//
+// A longer match must be in two chains: that of the first bytes, and that of the bytes which end at offset best. So find
+// walks both at once, and stops at the end of the shorter one. The ranks tell how many candidates it has skipped. The
+// result is the same as that of a walk along the first chain alone.
+func (m *matcher) find(at, best, most, tries int) (found token) {
+	text, mask, lowest := m.text, m.mask, max(at-m.reach, m.floor)
+	a, k := at-int(m.link[uint16(at)]), best+1-m.shortest
+	b := at - int(m.link[uint16(at+k)])
+	if min(a, b) < lowest || best >= most {
+		return 0
+	}
+	first, last := load32(text, at), load32(text, at+k)
+	for left := tries; min(a, b) >= lowest && left > 0; left-- {
+		m.steps++
+		if (load32(text, a+k)^last)&mask != 0 {
+			if (load32(text, b)^first)&mask != 0 || b >= a {
+				a, b = a-int(m.link[uint16(a)]), b-int(m.link[uint16(b+k)])
+				continue
+			}
+			a = b
+		}
+		if left = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(a)]); left <= 0 {
+			break
+		}
+		if n := common(text, a, at, most); n > best {
+			if n > m.shortest || at-a <= 4096 {
+				found = match(n, at-a)
+			}
+			if n >= min(m.nice, most) {
+				break
+			}
+			best, k = n, n+1-m.shortest
+			b, last = at-int(m.link[uint16(at+k)]), load32(text, at+k)
+		} else if b >= a {
+			b -= int(m.link[uint16(b+k)])
+		}
+		a -= int(m.link[uint16(a)])
+	}
+	return found
+}
+
+// predict returns the token at a position of a block that ends at end.
+func (m *matcher) predict(at, end int) token {
+	here := m.ahead
+	if m.ahead = 0; here == 0 {
+		if int(m.link[uint16(at)]) > m.reach {
+			return token(m.text[at])
+		}
+		if here = m.find(at, m.shortest-1, min(maxMatch, end-at), m.tries); here == 0 {
+			return token(m.text[at])
+		}
+	}
+	if n := here.length(); n < m.lazy {
+		tries := m.tries
+		if n >= m.good {
+			tries /= 4
+		}
+		if m.ahead = m.find(at+1, n, min(maxMatch, end-at-1), tries); m.ahead != 0 {
+			return token(m.text[at])
+		}
+	}
+	return here
+}

@@ -1,0 +1,92 @@
+package reflate
+
+// The limits of a segment. They are part of the format, and they bound the memory.
+const (
+	maxPlain  = 1280 << 10
+	maxTokens = 320 << 10
+	maxItems  = 2048
+	maxFrame  = 128 << 10 // bytes of one gzip header
+	maxRaw    = 2 * maxFrame
+	maxBody   = 1536 << 10
+)
+
+const (
+	window   = 32768
+	maxMatch = 258
+	slack    = 16 // bytes of capacity after a text, so that its last bytes can be read and written as words
+	maxText  = window + maxPlain + slack
+)
+
+// A segment is a part of a blob that can be coded on its own, given the plain text before it.
+type segment struct {
+	text  []byte // up to 32 KiB of history, and then the segment's own plain text
+	start int    // where its own text starts
+	floor int    // where the current gzip member starts, or 0 if that is before the history
+	phase int    // the position of the segment's first bit in its byte of the blob
+	sum   uint32 // the CRC-32 of its own text
+	body  []byte // its part of the recipe
+
+	items  []item // in Split
+	tokens []token
+	out    bitWriter // in Join
+}
+
+func (s *segment) plain() []byte { return s.text[s.start:] }
+func (s *segment) tail() []byte  { return s.text[max(0, len(s.text)-window):] }
+
+// begin empties the segment, and makes room for size bytes of text.
+func (s *segment) begin(history []byte, size int) {
+	s.text = append(reserve(s.text[:0], len(history)+size+slack, maxText), history...)
+	s.start, s.items, s.tokens = len(history), s.items[:0], s.tokens[:0]
+}
+
+// reserve makes room for n more elements. A large buffer gets its usual limit at once, which leaves little garbage.
+func reserve[T any](s []T, n, limit int) []T {
+	if n += len(s); n <= cap(s) {
+		return s
+	}
+	if n *= 2; n > limit/8 {
+		n = max(limit, n/2)
+	}
+	return append(make([]T, 0, n), s...)
+}
+
+// The first three kinds of items are the block types of deflate.
+const (
+	stored = iota
+	fixed
+	dynamic
+	framing // a gzip header or trailer
+)
+
+// An item is a deflate block, the part of a block that is in one segment, or the bytes around a deflate stream.
+type item struct {
+	kind        int
+	final       bool   // the block is the last one of its member
+	first, last bool   // the item has the block's header, and its end
+	pad         int    // the bits that fill the byte before stored data or framing
+	size        int    // bytes of plain text
+	tokens      int    // how many tokens it has
+	raw         []byte // the framing, or the bits of a dynamic header after the block type
+}
+
+// A freeList keeps the segments of one call for reuse.
+type freeList chan *segment
+
+func newFreeList() freeList { return make(freeList, maxWorkers+3) }
+
+func (f freeList) get() *segment {
+	select {
+	case s := <-f:
+		return s
+	default:
+		return new(segment)
+	}
+}
+
+func (f freeList) put(s *segment) {
+	select {
+	case f <- s:
+	default:
+	}
+}

@@ -1,0 +1,131 @@
+package reflate
+
+// The marks say what an encoder did at a position. Fast encoders remember only some positions, mostly near the ends of
+// tokens, so the mark of a candidate tells much about its chances.
+const (
+	inside = iota
+	atLiteral
+	atStart
+	afterStart
+	beforeLast
+	atLast
+	marks
+)
+
+// maxCandidates is the number of positions of a chain that spell offers.
+const maxCandidates = 48
+
+// lengthClass groups the lengths of candidates.
+var lengthClass = [33]uint8{5: 1, 2, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 7}
+
+// tokenOdds has the odds for tokens.
+type tokenOdds struct {
+	right        [2]odds // by whether the previous prediction was wrong
+	candidate    [2][2][3][2][3][marks][8]odds
+	literal      [2][4]odds
+	longest      [2][2]odds
+	odd          odds
+	dist, length numberOdds
+}
+
+// block codes the tokens of the text from c.at to end. When it decodes, it appends them to tokens.
+func (c *codec) block(tokens []token, end int) ([]token, error) {
+	m, missed := &c.matcher, 0
+	m.ahead = 0
+	for i, at := 0, c.at; at < end; i++ {
+		if i%256 == 0 {
+			if c.at = at; c.decoding {
+				tokens = reserve(tokens, 256, maxTokens+256)
+			}
+			if err := c.poll(); err != nil {
+				return nil, err
+			}
+		}
+		if at+maxMatch+1 >= m.hashed {
+			m.index(at)
+		}
+		var t token
+		if !c.decoding {
+			t = tokens[i]
+		}
+		if m.tries == 0 {
+			t = c.spell(t, at, end)
+			c.mark(t, at)
+		} else if guess := m.predict(at, end); c.flag(&c.odds.right[missed], t == guess) {
+			t, missed = guess, 0
+		} else {
+			t, missed, m.ahead = c.spell(t, at, end), 1, 0
+			if c.wrong++; c.tolerance > 0 && c.wrong > 16+c.tokens/c.tolerance {
+				return nil, errMisfit
+			}
+		}
+		if c.decoding {
+			tokens = append(tokens, t)
+		}
+		at += t.length()
+		c.tokens++
+	}
+	c.at = end
+	return tokens, c.err
+}
+
+// spell codes a token without a prediction. It offers the candidates in the chain one by one, then a literal, and then
+// any distance.
+func (c *codec) spell(t token, at, end int) token {
+	m, o := &c.matcher, &c.odds.tokenOdds
+	text, most, lowest := m.text, min(maxMatch, end-at), max(at-window, m.floor)
+	afterLiteral := bit(c.marks[uint16(at-1)] == atLiteral)
+	refused, refusedMark, longest := 0, 0, 0
+	a := at - int(m.link[uint16(at)])
+	for left := maxCandidates; a >= lowest && left > 0 && most >= m.shortest; left-- {
+		if n := common(text, a, at, min(most, 32)); n >= m.shortest {
+			c.offers++
+			mark, extends := c.marks[uint16(a)], bit(a > 0 && text[a-1] == text[at-1])
+			odds := &o.candidate[afterLiteral][extends][min(refused, 2)][refusedMark][bit(n >= longest)+bit(n > longest)]
+			if c.flag(&odds[mark][lengthClass[n]], t.dist() == at-a) {
+				return c.length(t, at, at-a, most, &o.longest[0])
+			}
+			refused, longest = refused+1, max(longest, n)
+			refusedMark |= bit(mark == atLiteral || mark == atStart || mark == atLast)
+		}
+		a -= int(m.link[uint16(a)])
+	}
+	if c.flag(&o.literal[afterLiteral][min(refused, 1)+2*bit(a >= lowest && most >= m.shortest)], t.dist() == 0) {
+		return token(text[at])
+	}
+	dist := c.number(&o.dist, t.dist())
+	if dist == 0 || dist > at-lowest {
+		c.err = errRecipe
+		return token(text[at])
+	}
+	return c.length(t, at, dist, most, &o.longest[1])
+}
+
+// length codes the length of a match, which is usually as long as possible.
+func (c *codec) length(t token, at, dist, most int, longest *[2]odds) token {
+	n := common(c.text, at-dist, at, most)
+	if !c.flag(&longest[bit(n == maxMatch)], t.length() == n) {
+		n -= c.number(&c.odds.length, n-t.length())
+	}
+	if n < 3 {
+		c.err = errRecipe
+		return token(c.text[at])
+	}
+	if n == maxMatch && c.flag(&c.odds.odd, t.value() == odd258) {
+		return token(dist<<16 | odd258)
+	}
+	return match(n, dist)
+}
+
+func (c *codec) mark(t token, at int) {
+	n := t.length()
+	if n == 1 {
+		c.marks[uint16(at)] = atLiteral
+		return
+	}
+	for i := at + 2; i < at+n-2; i++ {
+		c.marks[uint16(i)] = inside
+	}
+	c.marks[uint16(at+n-2)], c.marks[uint16(at+n-1)] = beforeLast, atLast
+	c.marks[uint16(at)], c.marks[uint16(at+1)] = atStart, afterStart
+}
