@@ -21,7 +21,6 @@ crane_m    crane,0.19.2          crane,0.20.2
 helm_p     conda,kubernetes-helm,4.1.0   conda,kubernetes-helm,4.1.1
 helm_m     conda,kubernetes-helm,3.16.4  conda,kubernetes-helm,3.17.1
 api_10     api,2024-11-01        api,2025-02-01
-next_1w    next,2025-01-23       next,2025-02-03
 next_6m    next,2025-01-23       next,2025-07-23
 py         debian,py,bookworm    debian,py,security
 srv        debian,srv,bookworm   debian,srv,security
@@ -41,7 +40,7 @@ modules() {
 }
 api() { modules "$1" express@4 axios@1 pg@8 mongoose@8 ioredis@5 pino@9 zod@3 lodash@4 date-fns@4 typescript@5 \
 	jsonwebtoken@9 @aws-sdk/client-s3@3; }
-next() { modules "$1" next@15 react@19 react-dom@19; rm -rf node_modules/@*/*musl*; } # glibc only
+next() { modules "$1" next@15 react@19 react-dom@19; }
 
 # debs downloads the packages that an empty system needs for "$@" from $suite, and prints their files.
 debs() {
@@ -66,7 +65,7 @@ debian() {
 	local suite=$2 base=('?essential' '?priority(required)' apt usr-is-merged) info=$root/var/lib/dpkg/info more deb
 	case $1 in
 	py) more=(python3 python3-numpy python3-pip) ;;
-	srv) more=(nginx php8.2-fpm php8.2-pgsql php8.2-mysql postgresql-client mariadb-client imagemagick) ;;
+	srv) more=(nginx php8.2-fpm php8.2-pgsql php8.2-mysql postgresql-client mariadb-client) ;;
 	esac
 	debs "${base[@]}" >"$work/base"
 	[[ $1 = base ]] || debs "${base[@]}" "${more[@]}" | comm -13 "$work/base" - >"$work/$1"
