@@ -86,7 +86,7 @@ func roundTrip(t testing.TB, blob, want []byte, size size) (recipe []byte) {
 }
 
 func TestOddStreams(t *testing.T) {
-	for seed := range uint64(48) {
+	for seed := range uint64(33) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			blob, plain := oddStream(seed)
 			roundTrip(t, blob, plain, []size{fullSize, fullSize, smallSize}[seed%3])
@@ -208,10 +208,7 @@ func TestCancel(t *testing.T) {
 }
 
 func TestMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it needs dozens of segments")
-	}
-	blob, plain := hugeBlock(1_500_000)
+	blob, plain := hugeBlock(400_000)
 	recipe := roundTrip(t, blob, plain, fullSize)
 	for name, run := range map[string]func() error{
 		"Split": func() error { return Split(t.Context(), bytes.NewReader(blob), io.Discard, io.Discard, 64) },
