@@ -64,15 +64,18 @@ func (r *Rebuild) Left() (own, others int64) {
 
 // LinkRate returns the bytes per second that the link may carry now. If that is not known, it requests the blob until
 // it is, which on a fast link may be all of the blob.
-func (r *Rebuild) LinkRate(ctx context.Context) (int64, error) {
+func (r *Rebuild) LinkRate(ctx context.Context) (_ int64, err error) {
 	link := &r.fl.f.link
-	if link.capacity(r.fl.rank()) == 0 {
-		err := r.fl.download(ctx, r.Source, r.Request, func() bool { return link.capacity(r.fl.rank()) > 0 })
-		if err != nil {
-			return 0, err
-		}
+	known := func() bool { return link.capacity(r.fl.rank()) > 0 }
+	if !known() {
+		err = r.Download(ctx, known)
 	}
-	return link.capacity(r.fl.rank()), nil
+	return link.capacity(r.fl.rank()), err
+}
+
+// Download requests the blob itself, until it is complete or enough returns true.
+func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
+	return r.fl.download(ctx, r.Source, r.Request, enough)
 }
 
 // Fetch brings a delta into the spool, and returns a reader that the caller must close. It calls begun when the delta

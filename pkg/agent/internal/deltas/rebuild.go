@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -68,15 +69,15 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	if err := a.choose(ctx, bases); err != nil {
 		return "", err
 	}
-	for a.offer != nil && a.pays() && a.offer.GetDigest() == "" {
-		if a.offer, err = a.ask(ctx, a.base, true); err != nil {
+	for a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
+		if a.offer, err = a.await(ctx); err != nil {
 			return "", err
 		}
 	}
-	switch {
-	case a.offer == nil:
+	switch own, _ := a.Left(); {
+	case a.offer == nil && own > 0:
 		return resultNoOffer, nil
-	case !a.pays():
+	case !a.pays(a.offer.GetSize()):
 		a.lanes.forget()
 		return resultNoGain, nil
 	}
@@ -85,7 +86,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 
 func (a *attempt) onLink(bytes int64) time.Duration { return seconds(float64(bytes) / float64(a.rate)) }
 
-// choose sets the base with the smallest offer. It asks about further bases only while that can gain much.
+// choose sets the first base, or one with a clearly smaller offer. It asks about further bases only while that can gain much.
 func (a *attempt) choose(ctx context.Context, bases []layerdelta.Blob) error {
 	began := time.Now()
 	for _, base := range bases {
@@ -93,7 +94,7 @@ func (a *attempt) choose(ctx context.Context, bases []layerdelta.Blob) error {
 		if err != nil {
 			return err
 		}
-		if offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()) {
+		if offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4) {
 			a.base, a.offer = base, offer
 		}
 		if a.offer != nil && a.offer.GetSize() < a.Request.Size/2 ||
@@ -121,14 +122,31 @@ func (a *attempt) ask(ctx context.Context, base layerdelta.Blob, makeIt bool) (*
 	return offer, err
 }
 
-// pays reports whether the offered delta is better than the rest of the layer.
-func (a *attempt) pays() bool {
+// await has the delta made, and returns the next offer. An estimate knows only the start of the layer. If it promises
+// no gain, the layer is requested meanwhile, so that no time is lost.
+func (a *attempt) await(ctx context.Context) (offer *transferv1.OfferDeltaResponse, err error) {
+	if a.rate == 0 || a.pays(a.offer.GetSize()) {
+		return a.ask(ctx, a.base, true)
+	}
+	asking, stop := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer stop()
+		offer, _ = a.ask(asking, a.base, true)
+	})
+	err = a.Download(ctx, func() bool { return asking.Err() != nil })
+	stop()
+	wg.Wait()
+	return offer, err
+}
+
+// pays reports whether the offered delta is better than the rest of the layer, if it has some size.
+func (a *attempt) pays(size int64) bool {
 	own, others := a.Left()
-	size := a.offer.GetSize()
 	if st, err := a.Content.Local.Store.Spool().Stat(a.offer.GetDigest()); err == nil {
 		size -= st.Received
 	}
-	if float64(size) > worthwhile*float64(own) {
+	if float64(size) >= worthwhile*float64(own) {
 		return false
 	}
 	return a.rate == 0 || float64(seconds(a.offer.GetWaitSeconds())+a.onLink(size)+a.lanes.until(a.job())) <=

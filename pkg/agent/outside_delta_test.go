@@ -1,0 +1,285 @@
+package agent_test
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// thinLink is the rate of a link on which deltas pay, in bytes per second.
+const thinLink = 128 << 10
+
+// appLayer returns a version of a layer of about 250 kB, compressed as Docker does. Each version changes 1 kB.
+func appLayer(version int) []byte {
+	random := rand.New(rand.NewPCG(1, 1))
+	var text, layer bytes.Buffer
+	for text.Len() < 600_000 {
+		fmt.Fprintf(&text, "value%x = %d\n", random.Uint32(), random.IntN(1000))
+	}
+	for v := range version {
+		copy(text.Bytes()[(v+1)*20_000:], registrytest.Bytes(uint64(v), 1000))
+	}
+	w := gzip.NewWriter(&layer)
+	_, _ = w.Write(text.Bytes())
+	_ = w.Close()
+	return layer.Bytes()
+}
+
+// appImage returns a version of an image: a layer that never changes, and appLayer.
+func appImage(version int) registrytest.Image {
+	return registrytest.NewImage(uint64(version), registrytest.Bytes(7, 40_000), appLayer(version))
+}
+
+// thin slows down the link to a group, and returns its way down.
+func (s *site) thin(parent, group string) *world.Way {
+	link := s.world.Link(parent, group)
+	link.Shape(thinLink, 10*time.Millisecond)
+	return link.Forward
+}
+
+// sum returns the sum of a metric at some sites.
+func sum(name string, sites ...*site) (n float64) {
+	for _, s := range sites {
+		v, _ := s.metric(name)
+		n += v
+	}
+	return n
+}
+
+const (
+	deltasMade    = `fanout_delta_made_total{result="made"}`
+	layersRebuilt = `fanout_delta_layers_total{result="rebuilt"}`
+	layersFailed  = `fanout_delta_layers_total{result="failed"}`
+)
+
+// TestDelta: an update crosses each link as one delta, which headquarters makes once. A city without deltas gets the whole
+// layer from its province, and one that has missed versions gets one delta.
+func TestDelta(t *testing.T) { outside(t, testDelta) }
+
+func testDelta(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
+		spec{name: "sz", group: "hq/gd/sz"}, spec{name: "fs", group: "hq/gd/fs", extra: "delta: never\n"})
+	hq, sz, gd := sites["hq"], sites["sz"], []*site{sites["gd-a"], sites["gd-b"]}
+	toGD, toSZ, toFS := hq.thin("hq", "hq/gd"), hq.thin("hq/gd", "hq/gd/sz"), hq.thin("hq/gd", "hq/gd/fs")
+	layer := int64(len(appLayer(1)))
+	update := func(ref string, version int) (down []int64) {
+		t.Helper()
+		before := []int64{toGD.Bytes(), toSZ.Bytes(), toFS.Bytes()}
+		digest := hq.push(ref, appImage(version))
+		for _, s := range sites {
+			s.shows(ref, digest)
+		}
+		time.Sleep(time.Second)
+		return []int64{toGD.Bytes() - before[0], toSZ.Bytes() - before[1], toFS.Bytes() - before[2]}
+	}
+	update("app/web:1", 1)
+	if down := update("app/web:2", 2); down[0] > layer/12 || down[1] > layer/12 || down[2] < layer || down[2] > layer+chatter {
+		t.Errorf("the links carried %v bytes for a layer of %d", down, layer)
+	}
+	if sum(deltasMade, hq) != 1 || sum(deltasMade, gd...) != 0 || sum(layersRebuilt, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
+		t.Errorf("made: %v and %v; rebuilt: %v and %v", sum(deltasMade, hq), sum(deltasMade, gd...), sum(layersRebuilt, gd...),
+			sum(layersRebuilt, sz))
+	}
+	size := sum(`fanout_transfer_link_bytes_total{reason="delta"}`, sz)
+	if saved := sum(`fanout_delivery_saved_bytes_total{how="delta"}`, sz); size == 0 || int(saved+size) != len(appLayer(2)) {
+		t.Errorf("a delta of %v bytes has saved %v", size, saved)
+	}
+
+	sz.kill()
+	for version := 3; version < 6; version++ {
+		digest := hq.push("app/web:2", appImage(version))
+		sites["fs"].shows("app/web:2", digest)
+	}
+	time.Sleep(5 * time.Second)
+	before := toSZ.Bytes()
+	sz.start()
+	sz.shows("app/web:2", appImage(5).Manifest.Digest)
+	if sum(deltasMade, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
+		t.Errorf("the province made %v deltas, and the city rebuilt %v layers with %d bytes", sum(deltasMade, gd...),
+			sum(layersRebuilt, sz), toSZ.Bytes()-before)
+	}
+}
+
+// TestDelta_Decision: each link decides for itself. A province without a use for a delta forwards it.
+func TestDelta_Decision(t *testing.T) {
+	for name, c := range map[string]struct {
+		province, city string
+		fast           bool // the link to the province
+		rebuilt        float64
+	}{
+		"a fast link":           {fast: true},
+		"a fast link, always":   {province: "delta: always\n", fast: true, rebuilt: 1},
+		"a limit":               {province: "limits: {download: 1Mbps}\n", fast: true, rebuilt: 1},
+		"no scratch space":      {province: "limits: {deltaScratch: 100kB}\n"},
+		"a witness in between":  {province: witness},
+		"larger than the spool": {city: "limits: {spool: 1MiB}\n", rebuilt: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: c.province},
+					spec{name: "sz", group: "hq/gd/sz", extra: c.city})
+				hq, sz := sites["hq"], sites["sz"]
+				if hq.thin("hq/gd", "hq/gd/sz"); !c.fast {
+					hq.thin("hq", "hq/gd")
+				}
+				layer := registrytest.Bytes(1, 3*mib/2)
+				sz.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
+				time.Sleep(time.Second) // until the province has it, too
+				sz.shows("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), layer...))))
+				if got := sum(layersRebuilt, sites["gd"]); got != c.rebuilt || sum(layersRebuilt, sz) != 1 {
+					t.Errorf("the province rebuilt %v layers, and the city %v", got, sum(layersRebuilt, sz))
+				}
+			})
+		})
+	}
+}
+
+// TestDelta_UnlikeStart: if the start of a layer promises nothing, the layer travels only until the delta is made.
+func TestDelta_UnlikeStart(t *testing.T) { outside(t, testDeltaUnlikeStart) }
+
+func testDeltaUnlikeStart(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+	hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, 3*mib)
+	down := hq.thin("hq", "hq/gd")
+	gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+	time.Sleep(time.Second)
+	before := down.Bytes()
+	gd.shows("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append(registrytest.Bytes(2, mib), old...))))
+	if n := down.Bytes() - before; n > 3*mib/2 {
+		t.Errorf("the link carried %d bytes", n)
+	}
+}
+
+// replaceBlob overwrites a blob in the files of a site's embedded registry.
+func (s *site) replaceBlob(digest string, content []byte) {
+	s.t.Helper()
+	found := false
+	must(s.t, filepath.WalkDir(s.dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() || !strings.HasSuffix(path, digest[len("sha256:"):]+"/data") {
+			return nil
+		}
+		found = true
+		return os.WriteFile(path, content, 0o600)
+	}))
+	if !found {
+		s.t.Fatalf("%s has no file for %s", s.name, digest)
+	}
+}
+
+// TestDelta_Faults: whatever happens to a delta, both sites end with the right layer. What has arrived of it is kept.
+func TestDelta_Faults(t *testing.T) {
+	old := registrytest.Bytes(1, 2*mib)
+	next := append(registrytest.Bytes(2, mib), old[mib/4:]...) // the delta needs eight seconds
+	other := func(b []byte) []byte { b = bytes.Clone(b); b[len(b)/2]++; return b }
+	for name, c := range map[string]struct {
+		before, during func(hq, gd *site)
+		failed         float64
+	}{
+		"a wrong base": {before: func(_, gd *site) { gd.replaceBlob(registry.DigestOf(old), other(old)) }, failed: 1},
+		"a false delta": {
+			before: func(hq, _ *site) { hq.replaceBlob(registry.DigestOf(next), other(next)) },
+			during: func(hq, _ *site) { hq.replaceBlob(registry.DigestOf(next), next) }, failed: 1,
+		},
+		"the base is removed": {during: func(_, gd *site) { gd.replaceBlob(registry.DigestOf(old), nil) }},
+		"the link breaks": {during: func(hq, _ *site) {
+			hq.world.Link("hq", "hq/gd").Cut()
+			time.Sleep(90 * time.Second)
+			hq.world.Link("hq", "hq/gd").Heal()
+		}},
+		"a budget stops the link": {during: func(hq, gd *site) {
+			hq.applyBudget("{groups: [hq/gd], link: [{rate: 0}]}", gd)
+			time.Sleep(70 * time.Second)
+			hq.applyBudget("{groups: [hq/gd], link: [{rate: 1Mbps}]}", gd)
+		}},
+		"the province crashes": {during: func(_, gd *site) { gd.kill(); gd.start() }},
+		"headquarters crashes": {during: func(hq, _ *site) { hq.kill(); hq.start() }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				const always = "delta: always\n"
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: always},
+					spec{name: "sz", group: "hq/gd/sz", extra: always})
+				hq, gd := sites["hq"], sites["gd"]
+				hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+				link := hq.world.Link("hq", "hq/gd")
+				link.Shape(thinLink, time.Second/4)
+				before, digest := link.Forward.Bytes(), hq.push("app/web:2", registrytest.NewImage(2, next))
+				if c.before != nil {
+					c.before(hq, gd)
+				}
+				for c.during != nil && link.Forward.Bytes()-before < mib/2 {
+					time.Sleep(100 * time.Millisecond)
+				}
+				if c.during != nil {
+					c.during(hq, gd)
+				}
+				gd.shows("app/web:2", digest)
+				sites["sz"].shows("app/web:2", digest)
+				if n := link.Forward.Bytes() - before; sum(layersFailed, gd) != c.failed || c.failed == 0 && n > 7*mib/4 {
+					t.Errorf("%v deltas failed, and the link carried %d bytes", sum(layersFailed, gd), n)
+				}
+			})
+		})
+	}
+}
+
+// TestDelta_Reach: a site gets no delta from or to a blob of another repository, and no other blob in place of a delta.
+func TestDelta_Reach(t *testing.T) { outside(t, testDeltaReach) }
+
+func testDeltaReach(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: [app/**]}\n"})
+	hq, gd := sites["hq"], sites["gd"]
+	hq.push("secret/key:1", appImage(3))
+	hq.push("app/web:1", appImage(1))
+	root := hq.push("app/web:2", appImage(2))
+	gd.shows("app/web:2", root)
+	conn, err := grpc.NewClient("passthrough:///"+hq.host.Addr(7401), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			return gd.host.Env().Dial(ctx, "tcp", addr)
+		}))
+	must(t, err)
+	defer conn.Close()
+	client, caller := transferv1.NewTransferServiceClient(conn), &transferv1.Caller{Group: "hq/gd", Site: "gd"}
+	purpose := &transferv1.Purpose{Repository: "app/web", Tag: "2", Root: root}
+	delta := func(from, to int) *transferv1.Delta {
+		return &transferv1.Delta{
+			Base: registry.DigestOf(appLayer(from)), Target: registry.DigestOf(appLayer(to)), TargetSize: int64(len(appLayer(to))),
+		}
+	}
+	for _, c := range []struct {
+		from, to int
+		want     codes.Code
+	}{{1, 2, codes.OK}, {3, 2, codes.NotFound}, {1, 3, codes.PermissionDenied}} {
+		_, err := client.OfferDelta(t.Context(),
+			&transferv1.OfferDeltaRequest{Caller: caller, Purpose: purpose, Delta: delta(c.from, c.to), Make: true})
+		if status.Code(err) != c.want {
+			t.Errorf("from %d to %d: %v, want %v", c.from, c.to, err, c.want)
+		}
+	}
+	_, err = receiveAll[transferv1.FetchResponse](client.Fetch(t.Context(), &transferv1.FetchRequest{
+		Caller: caller, Purpose: purpose, Delta: delta(1, 2), Digest: registry.DigestOf(appLayer(3)), Size: int64(len(appLayer(3))),
+	}))
+	if status.Code(err) != codes.NotFound {
+		t.Errorf("another blob as a delta: %v", err)
+	}
+}
