@@ -8,9 +8,8 @@ import (
 )
 
 const (
-	blockSize   = 4 << 10
-	cacheBlocks = 256
-	span        = 64 // the number of bytes by which a match is judged, and by which cached blocks overlap
+	blockSize = 4 << 10
+	span      = 64 // the number of bytes by which a match is judged, and by which cached blocks overlap
 )
 
 // cache reads the base in blocks. It keeps the first error, so that callers need to check only once for each frame.
@@ -18,7 +17,7 @@ type cache struct {
 	base   io.ReaderAt
 	size   int64
 	err    error
-	blocks [cacheBlocks]struct {
+	blocks [256]struct {
 		start int64
 		data  []byte
 	}
@@ -30,7 +29,7 @@ func (c *cache) at(offset int64) []byte {
 		return nil
 	}
 	start := offset &^ (blockSize - 1)
-	b := &c.blocks[uint64(offset)/blockSize%cacheBlocks]
+	b := &c.blocks[hash32(uint32(offset/blockSize))>>24]
 	if b.start != start || b.data == nil {
 		b.start, b.data = start, resize(b.data, int(min(blockSize+span, c.size-start)))
 		c.readDirect(b.data, start)
@@ -67,8 +66,6 @@ func unexpected(err error) error {
 // seedSize is the number of bytes that the index hashes.
 const seedSize = 24
 
-const stride = 3
-
 // index finds seeds in the base. It has only those at multiples of a stride, which makes it quick to build: the search
 // tries neighbouring positions of the target instead. An entry holds the number of a seed, counted from 1. Its other
 // bits are from the hash, so that few lookups need to read the base.
@@ -79,10 +76,7 @@ type index struct {
 }
 
 func newIndex(ctx context.Context, base *cache, memory int64) (*index, error) {
-	x, limit := &index{shift: stride}, min(memory/4, 1<<26)
-	if base.size > 16<<20 {
-		x.shift++
-	}
+	x, limit := &index{shift: 4}, min(memory/4, 1<<26)
 	for base.size>>x.shift > limit {
 		x.shift++
 	}

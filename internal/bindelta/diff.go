@@ -142,8 +142,8 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
 // findEdits turns the draft into the frame, and records the edits. It reports whether the sections without the
 // literals fit into room.
 func (e *encoder) findEdits(frame []byte, matches []match, room int) bool {
+	e.model = model{}
 	s, draft, model := &e.sections, e.draft, &e.model
-	model.reset()
 	room -= len(s[skips]) + len(s[lengths]) + len(s[origins]) + len(s[seeks])
 	p, edited := 0, 0
 	for _, m := range matches {
@@ -165,7 +165,8 @@ func (e *encoder) findEdits(frame []byte, matches []match, room int) bool {
 			if *model.similarTo(draft, p) == value {
 				code = codeSimilar
 			} else if model.seen[code] != value {
-				code, s[values] = codeNew, binary.AppendVarint(s[values], int64(int32(value)))
+				code = codeNew
+				s[values] = binary.AppendVarint(s[values], int64(int32(value-*model.roughly(draft, p))))
 			}
 			s[gaps], s[codes] = binary.AppendUvarint(s[gaps], uint64(p-edited)), append(s[codes], code)
 			if len(s[gaps])+len(s[codes])+len(s[values]) > room {

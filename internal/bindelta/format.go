@@ -3,9 +3,9 @@
 // # Format
 //
 // A delta is the version byte 1 and a zstd stream with a window of at most 8 MiB. The stream holds frames, and then a
-// zero byte. Each frame describes the next part of the target, of at most 4 MiB, and depends on no other frame. It
-// begins with the size of that part and the sizes of its eight sections, as uvarints. Together the
-// sections are no larger than that part:
+// zero byte. Each frame describes the next part of the target, and depends on no other frame. A part has at most 4 MiB,
+// and all but the last have at least 64 KiB. A frame begins with the size of its part and the sizes of its eight
+// sections, as uvarints. The sections follow, and together they are no larger than the part:
 //
 //	skips     for each match, the number of literals before it (uvarint)
 //	lengths   for each match, its length, which is at least 8 (uvarint)
@@ -20,7 +20,8 @@
 // of the frame. Edits then correct the draft: each adds a value to a little-endian word of 32 bits that begins in a
 // match. When code moves, thousands of addresses change by the same amount, so most edits can be predicted.
 //
-// The types recents and model are part of the format, and must not change. The search for matches may change.
+// The types recents and model, with all their constants, are part of the format, and must not change.
+// The search for matches may change.
 package bindelta
 
 import (
@@ -32,6 +33,7 @@ const (
 	version   = 1
 	maxWindow = 8 << 20
 	maxFrame  = 4 << 20
+	minFrame  = 64 << 10 // except for the last frame, so that the fixed cost of a frame is small beside its output
 	minMatch  = 8
 	// wordSize is the size of an edit. Frames have that much padding, so that an edit may begin at their last byte.
 	wordSize = 4

@@ -5,15 +5,9 @@ const reach = 4096
 
 // The codes of edits. Higher codes are indexes of model.seen.
 const (
-	codeNew     = iota // the value is in the section of values
+	codeNew     = iota // the section of values has the difference from model.rough
 	codeSimilar        // the value is that of the last edit of a similar word
 	firstSeen
-)
-
-const (
-	fineBits   uint = 6
-	coarseBits uint = 14
-	simBits    uint = 8
 )
 
 // model predicts the edits of one frame. Diff and Patch update it in the same way.
@@ -23,6 +17,7 @@ const (
 type model struct {
 	fine, coarse [1 << 13]move   // by the address that a reference points to
 	similar      [1 << 12]uint32 // values by the high bits of the word
+	rough        [1 << 10]uint32 // values by even fewer bits
 	seen         [256]uint32     // values by their hash
 	limit        int             // where the search for references ends
 }
@@ -58,7 +53,7 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 // moves returns the entries for the address that the reference at p points to, and their keys.
 func (m *model) moves(frame []byte, p int, diagonal int64) (fine, coarse *move, fineKey, coarseKey uint32) {
 	address := uint32(int64(p)+diagonal) + le.Uint32(frame[p:])
-	fineKey, coarseKey = address>>fineBits+1, address>>coarseBits+1
+	fineKey, coarseKey = address>>6+1, address>>14+1
 	return &m.fine[hash32(fineKey)>>19], &m.coarse[hash32(coarseKey)>>19], fineKey, coarseKey
 }
 
@@ -97,17 +92,19 @@ func (m *model) edit(frame []byte, p int, diagonal int64, value uint32) {
 		fine, coarse, fineKey, coarseKey := m.moves(frame, p, diagonal)
 		*fine, *coarse = move{fineKey, value}, move{coarseKey, value}
 	}
-	*m.similarTo(frame, p), m.seen[seenCode(value)] = value, value
+	*m.similarTo(frame, p), *m.roughly(frame, p), m.seen[seenCode(value)] = value, value, value
 	le.PutUint32(frame[p:], le.Uint32(frame[p:])+value+bias(frame, p, diagonal))
 	m.limit = p + reach
 }
 
 func (m *model) similarTo(frame []byte, p int) *uint32 {
-	return &m.similar[hash32(le.Uint32(frame[p:])>>simBits)>>20]
+	return &m.similar[hash32(le.Uint32(frame[p:])>>12)>>20]
+}
+
+func (m *model) roughly(frame []byte, p int) *uint32 {
+	return &m.rough[hash32(le.Uint32(frame[p:])>>16)>>22]
 }
 
 func seenCode(value uint32) byte { return byte(firstSeen + hash32(value)>>16%(256-firstSeen)) }
 
 func hash32(v uint32) uint32 { return v * 0x9e3779b1 }
-
-func (m *model) reset() { *m = model{} }

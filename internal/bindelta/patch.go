@@ -97,7 +97,7 @@ func (r *patcher) readFrame() (int, sections, error) {
 	size, err := binary.ReadUvarint(r.plain)
 	if err != nil {
 		return 0, s, readError(err)
-	} else if size > maxFrame {
+	} else if size > maxFrame || size > 0 && r.frame != nil && len(r.frame) < minFrame+wordSize {
 		return 0, s, errCorrupt
 	} else if size == 0 {
 		if _, err = r.plain.ReadByte(); err == nil { // this read also verifies the checksum
@@ -145,8 +145,8 @@ func (r *patcher) draft(in parser, size int) bool {
 
 // edit corrects the draft. It reports whether the edits are valid.
 func (r *patcher) edit(in parser) bool {
+	r.model = model{}
 	frame, model := r.frame, &r.model
-	model.reset()
 	p, next := 0, in.nextEdit(0)
 	for len(in.sections[skips]) > 0 {
 		m := in.match()
@@ -163,7 +163,7 @@ func (r *patcher) edit(in parser) bool {
 			var value uint32
 			switch code := in.byte(codes); code {
 			case codeNew:
-				value = uint32(in.varint(values))
+				value = *model.roughly(frame, p) + uint32(in.varint(values))
 			case codeSimilar:
 				value = *model.similarTo(frame, p)
 			default:

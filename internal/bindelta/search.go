@@ -6,19 +6,13 @@ import (
 )
 
 const (
-	goodScore = 24
-	nearGain  = 12
-	farGain   = 24
-	penalty   = 2
-	ahead     = 2048
-	skipShift = 8
-	rec       = 4
-)
-
-const (
-	nearBits = 14
-	lookBack = 1024 // how much of the earlier matches a new match may replace
-	giveUp   = 64   // how far the score of an extension may fall below its best
+	goodScore = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
+	nearCost  = 12   // how many more equal bytes a diagonal near a recent one must give
+	farCost   = 24   // the same for any other diagonal
+	nearAhead = 2048 // how far ahead the short seeds reach
+	nearBits  = 14
+	lookBack  = 1024 // how much of the earlier matches a new match may replace
+	giveUp    = 64   // how far the score of an extension may fall below its best
 )
 
 // searcher finds the matches of one frame. It follows a diagonal while most bytes are equal. Elsewhere it looks for a
@@ -29,6 +23,7 @@ type searcher struct {
 	frame   []byte
 	matches []match // the last one is on the current diagonal, and may still grow
 	recent  recents
+	tables  tables
 	// near holds the low bits of offsets in the base, by the hash of 8 bytes. The range that was added last is
 	// nearStart to nearEnd.
 	near               [1 << nearBits]uint32
@@ -38,23 +33,27 @@ type searcher struct {
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	s.frame, s.matches, s.recent, s.nearStart, s.nearEnd = frame, append(s.matches[:0], match{}), recents{}, 0, 0
 	clear(s.near[:])
+	s.tables = tables{budget: len(frame) / 16, old: s.tables.old}
 	// The limit on matches bounds the memory.
 	for p, steps := 0, 0; p+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
 		if steps%4096 == 0 && ctx.Err() != nil {
 			break
 		}
-		last := s.last()
-		lost, diagonal := p-last.end, last.diagonal
-		if lost > 256 || s.score(p, diagonal, 32) < goodScore {
-			var found bool
-			if diagonal, found = s.better(p, lost); !found {
-				// The step grows in new data. It is odd, so that it meets the stride of the index.
-				p += min(lost>>skipShift, 30) | 1
-				continue
-			}
+		lost, length := p-s.last().end, tableWindow/2
+		diagonal, found := s.tableDiagonal(p)
+		if !found {
+			diagonal, length = s.last().diagonal, minMatch
+			found = lost <= 256 && s.score(p, diagonal, 32) >= goodScore
+		}
+		if !found {
+			diagonal, found = s.better(p, lost)
+		}
+		if !found {
+			p += min(lost>>8, 30) | 1 // The step grows in new data. It is odd, so that it meets the stride of the index.
+			continue
 		}
 		s.follow(p, diagonal)
-		p = s.run(p+minMatch, diagonal)
+		p = s.run(p+length, diagonal)
 		s.last().end = p
 	}
 	s.last().end = s.forward(*s.last(), len(frame))
@@ -80,12 +79,8 @@ func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 		if currentScore < 0 {
 			currentScore = s.score(p, current, span)
 		}
-		gain := currentScore
-		if d != current {
-			gain = s.worth(p, d, currentScore)
-		} else if gain < span/2 {
-			return
-		} else {
+		gain := s.worth(p, d, currentScore)
+		if d == current && currentScore >= span/2 {
 			gain = 1
 		}
 		if gain > best {
@@ -98,12 +93,12 @@ func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 			s.addNear(here)
 		}
 		try(current)
-		// The offset counts only if it is near, since other blocks are probably not in the cache.
+		// Entries from elsewhere would cost a read of the base.
 		if d := int64(int32(s.near[hashNear(word)] - uint32(here))); max(d, -d) < 64<<10 {
 			try(current + d)
 		}
 		if lost < 256 {
-			for _, d := range s.recent[1:rec] {
+			for _, d := range s.recent[1:4] {
 				try(d)
 			}
 		}
@@ -117,18 +112,18 @@ func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 // worth estimates what a change to the diagonal at p saves.
 func (s *searcher) worth(p int, diagonal int64, currentScore int) int {
 	gain := s.score(p, diagonal, span) - currentScore
-	if gain <= nearGain {
+	if gain <= nearCost {
 		return 0
 	}
 	if _, distance := s.recent.nearest(diagonal); distance > 8<<10 {
-		return gain - farGain
+		return gain - farCost
 	}
-	return gain - nearGain
+	return gain - nearCost
 }
 
 // addNear makes sure that near has the base around the offset.
 func (s *searcher) addNear(offset int64) {
-	start, end := max(offset-int64(ahead)/4, 0), min(offset+int64(ahead), s.base.size-8)
+	start, end := max(offset-nearAhead/4, 0), min(offset+nearAhead, s.base.size-8)
 	if start < s.nearStart || start > s.nearEnd {
 		s.nearStart, s.nearEnd = start, start
 	}
@@ -144,10 +139,14 @@ func (s *searcher) addNear(offset int64) {
 
 func hashNear(word uint64) uint64 { return word * 0x9e3779b97f4a7c15 >> (64 - nearBits) }
 
-// score counts the equal bytes among the n at p. It is 0 unless the base has a whole word there.
-func (s *searcher) score(p int, diagonal int64, n int) (equal int) {
+// score counts the equal bytes among the n at p.
+func (s *searcher) score(p int, diagonal int64, n int) int {
+	return countEqual(s.frame[p:], s.base.at(int64(p)+diagonal), n)
+}
+
+// countEqual counts the equal bytes among the first n. It looks only at whole groups of 8.
+func countEqual(a, b []byte, n int) (equal int) {
 	const lows = 0x7f7f7f7f7f7f7f7f
-	a, b := s.frame[p:], s.base.at(int64(p)+diagonal)
 	n = min(n, len(a), len(b))
 	for i := 0; i+8 <= n; i += 8 {
 		x := le.Uint64(a[i:]) ^ le.Uint64(b[i:])
@@ -189,7 +188,7 @@ func (s *searcher) follow(p int, diagonal int64) {
 		if sum += s.weight(q, diagonal); q >= m.start && q < m.end {
 			sum -= s.weight(q, m.diagonal)
 			if q == m.start {
-				sum += nearGain // that match is no longer needed
+				sum += nearCost // that match is no longer needed
 			}
 		}
 		if sum > best {
@@ -223,7 +222,7 @@ func (s *searcher) weight(p int, diagonal int64) int {
 	if s.base.at(int64(p) + diagonal)[0] == s.frame[p] {
 		return 2
 	}
-	return -penalty
+	return -1
 }
 
 func commonPrefix(a, b []byte) int {
@@ -232,6 +231,7 @@ func commonPrefix(a, b []byte) int {
 		if x := le.Uint64(a[i:]) ^ le.Uint64(b[i:]); x != 0 {
 			return i + firstByte(x)
 		}
+		// The comparison of strings uses vector instructions.
 		for i&63 == 56 && i+264 <= n && string(a[i+8:i+264]) == string(b[i+8:i+264]) {
 			i += 256
 		}

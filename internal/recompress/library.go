@@ -22,7 +22,7 @@ const (
 var libraries = [...]struct{ name, sum string }{
 	{"compress/flate of Go up to 1.26", "02749d1fcc0259f9a377c69bf3c80d1f949931f9144d72ad98e65a64f3ce4e7d"},
 	{"klauspost/flate 1.18.2 to 1.20.3", "ea4aebcecc32e4ca9737c447db3cb137151a7aa1dde8f421b9e0d97eac88b4e0"},
-	{"klauspost/zstd 1.16.7 to 1.19.2", "f7459728aa7e98a7a934700ead22d5039698774c9d785491041b63120e95d424"},
+	{"klauspost/zstd 1.16.7 to 1.20.2", "f7459728aa7e98a7a934700ead22d5039698774c9d785491041b63120e95d424"},
 }
 
 // String names the libraries for people.

@@ -208,12 +208,13 @@ func TestEdits(t *testing.T) {
 		}
 		var d differ
 		i, j := random.IntN(len(edited.out)), random.IntN(len(guess))
-		if err := errors.Join(d.add(edited.out[:i], guess[:j], false), d.add(edited.out[i:], guess[j:], true)); err != nil {
+		err := errors.Join(d.add(edited.out[:i], guess[:j], false), d.add(edited.out[i:], guess[j:], true))
+		if err != nil {
 			t.Fatal(round, err)
 		}
 		var out bytes.Buffer
 		p := patcher{ctx: t.Context(), recipe: bufio.NewReader(bytes.NewReader(d.recipe)), blob: &out}
-		err := errors.Join(p.add(guess[:j/2], false), p.add(guess[j/2:], true))
+		err = errors.Join(p.add(guess[:j/2], false), p.add(guess[j/2:], true))
 		if err != nil || !bytes.Equal(out.Bytes(), edited.out) {
 			t.Fatal(round, err)
 		}

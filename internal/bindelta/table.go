@@ -1,0 +1,66 @@
+package bindelta
+
+// In a table of addresses, such as the functions or relocations of a program, every row changes and all rows look
+// alike. Equal bytes do not show the right diagonal there. It is the one on which the words change by few values.
+const (
+	rowSize     = 24  // a multiple of the usual sizes
+	tableWindow = 384 // the number of bytes by which a diagonal is judged
+	lowVariety  = 24
+)
+
+// tables is the state of the search in tables.
+type tables struct {
+	next     int // the position of the next attempt
+	failures int // each widens the next search, and delays it
+	budget   int // the number of diagonals that this frame may still try
+	old      []byte
+}
+
+// tableDiagonal returns the diagonal for the table at p, if there is one.
+func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
+	t, aligned := &s.tables, p&^3
+	here := int64(aligned) + s.last().diagonal
+	if p < t.next || p+tableWindow > len(s.frame) || here < 0 || here+tableWindow > s.base.size ||
+		countEqual(s.frame[p:], s.frame[p+rowSize:], 2*rowSize) < rowSize {
+		return 0, false
+	}
+	rows := s.frame[aligned : aligned+tableWindow]
+	t.old = resize(t.old, tableWindow)
+	s.base.read(t.old, here)
+	best := variety(rows, t.old, 4*lowVariety)
+	if best <= lowVariety {
+		diagonal, found = s.last().diagonal, true
+	} else if t.budget > 0 {
+		// Files in a tar and tables in a file are aligned, so the diagonal is a multiple of 8.
+		radius := int64(512) << t.failures
+		start := max(here-radius, 0)&^7 + int64(aligned&7)
+		t.old = resize(t.old, int(min(here+radius+tableWindow, s.base.size)-start))
+		s.base.read(t.old, start)
+		t.budget -= len(t.old) / 8
+		best = best * 2 / 3
+		for i := 0; i+tableWindow <= len(t.old); i += 8 {
+			if n := variety(rows, t.old[i:], best); n < best {
+				best, diagonal, found = n, start+int64(i-aligned), true
+			}
+		}
+	}
+	if found {
+		t.failures = 0
+	} else {
+		t.next, t.failures = p+64<<t.failures, min(t.failures+1, 7)
+	}
+	return diagonal, found
+}
+
+// variety estimates the number of distinct differences between the words of a and b. Differences that are far apart
+// count twice. It stops at the limit.
+func variety(a, b []byte, limit int) (n int) {
+	var exact, rough [256]byte
+	for i := 0; i+4 <= len(a) && n < limit; i += 4 {
+		d := le.Uint32(a[i:]) - le.Uint32(b[i:])
+		e, r := &exact[hash32(d)>>24], &rough[hash32(d>>13)>>24]
+		n += int(2 - *e - *r)
+		*e, *r = 1, 1
+	}
+	return n
+}
