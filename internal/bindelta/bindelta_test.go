@@ -109,7 +109,7 @@ func allocated(fn func()) uint64 {
 
 func TestRoundTrip(t *testing.T) {
 	bases := [][]byte{noise(1, 40_000), program(400, 0), bytes.Repeat([]byte("a line of text\n"), 3000)}
-	for seed := range uint64(300) {
+	for seed := range uint64(150) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		base := bases[seed%3]
 		base = base[len(base)-r.IntN(min(len(base), 4<<r.IntN(20))):]

@@ -7,7 +7,7 @@ import (
 
 const (
 	goodScore = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
-	nearCost  = 12   // how many more equal bytes a diagonal near a recent one must give
+	nearCost  = 8    // how many more equal bytes a diagonal near a recent one must give
 	farCost   = 24   // the same for any other diagonal
 	nearAhead = 2048 // how far ahead the short seeds reach
 	nearBits  = 14
@@ -33,7 +33,7 @@ type searcher struct {
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	s.frame, s.matches, s.recent, s.nearStart, s.nearEnd = frame, append(s.matches[:0], match{}), recents{}, 0, 0
 	clear(s.near[:])
-	s.tables = tables{budget: len(frame) / 16, old: s.tables.old}
+	s.tables = tables{old: s.tables.old}
 	// The limit on matches bounds the memory.
 	for p, steps := 0, 0; p+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
 		if steps%4096 == 0 && ctx.Err() != nil {
@@ -49,7 +49,7 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 			diagonal, found = s.better(p, lost)
 		}
 		if !found {
-			p += min(lost>>8, 30) | 1 // The step grows in new data. It is odd, so that it meets the stride of the index.
+			p += min(lost>>6, 30) | 1 // The step grows in new data. It is odd, so that it meets the stride of the index.
 			continue
 		}
 		s.follow(p, diagonal)

@@ -5,14 +5,14 @@ package bindelta
 const (
 	rowSize     = 24  // a multiple of the usual sizes
 	tableWindow = 384 // the number of bytes by which a diagonal is judged
-	lowVariety  = 24
+	lowVariety  = 28
 )
 
 // tables is the state of the search in tables.
 type tables struct {
 	next     int // the position of the next attempt
 	failures int // each widens the next search, and delays it
-	budget   int // the number of diagonals that this frame may still try
+	tried    int // the number of diagonals so far
 	old      []byte
 }
 
@@ -30,14 +30,14 @@ func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
 	best := variety(rows, t.old, 4*lowVariety)
 	if best <= lowVariety {
 		diagonal, found = s.last().diagonal, true
-	} else if t.budget > 0 {
+	} else if t.tried < 16<<10+p/8 { // the limit grows, so that later tables get their share
 		// Files in a tar and tables in a file are aligned, so the diagonal is a multiple of 8.
 		radius := int64(512) << t.failures
 		start := max(here-radius, 0)&^7 + int64(aligned&7)
 		t.old = resize(t.old, int(min(here+radius+tableWindow, s.base.size)-start))
 		s.base.read(t.old, start)
-		t.budget -= len(t.old) / 8
-		best = best * 2 / 3
+		t.tried += len(t.old) / 8
+		best = best * 3 / 4
 		for i := 0; i+tableWindow <= len(t.old); i += 8 {
 			if n := variety(rows, t.old[i:], best); n < best {
 				best, diagonal, found = n, start+int64(i-aligned), true
