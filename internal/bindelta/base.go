@@ -112,6 +112,15 @@ func (x *index) find(seed []byte) int64 {
 	return -1
 }
 
+// touch loads the entries for the seeds at every step. The processor waits for these loads together, which is several
+// times as fast as one wait in each call of find.
+func (x *index) touch(b []byte, step int) (sum uint32) {
+	for i := 0; i+seedSize <= len(b); i += step {
+		sum += *x.entry(hashSeed(b[i:]))
+	}
+	return sum
+}
+
 func hashSeed(b []byte) uint64 {
 	_ = b[seedSize-1]
 	hi, lo := bits.Mul64(le.Uint64(b)^0x9e3779b97f4a7c15, le.Uint64(b[8:])^0xd6e8feb86659fd93)

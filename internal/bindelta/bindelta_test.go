@@ -167,7 +167,7 @@ func TestHugeBase(t *testing.T) {
 	var delta bytes.Buffer
 	var err error
 	used := allocated(func() { err = Diff(t.Context(), base, size, bytes.NewReader(target), &delta, minMemory, 8) })
-	if err != nil || used > minMemory || delta.Len() > 20_000 {
+	if err != nil || used > minMemory || delta.Len() > len(target)/50 {
 		t.Fatalf("a delta of %d bytes took %d bytes of memory: %v", delta.Len(), used, err)
 	}
 	if got, err := io.ReadAll(Patch(base, size, &delta)); err != nil || !bytes.Equal(got, target) {

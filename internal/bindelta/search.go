@@ -6,13 +6,15 @@ import (
 )
 
 const (
-	goodScore = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
-	nearCost  = 8    // how many more equal bytes a diagonal near a recent one must give
-	farCost   = 24   // the same for any other diagonal
-	nearAhead = 2048 // how far ahead the short seeds reach
-	nearBits  = 14
-	lookBack  = 1024 // how much of the earlier matches a new match may replace
-	giveUp    = 64   // how far the score of an extension may fall below its best
+	goodScore    = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
+	literalScore = 28   // of span bytes, how many must be equal to cost as little as compressed literals
+	nearCost     = 8    // how many more equal bytes a diagonal near a recent one must give
+	farCost      = 24   // the same for any other diagonal
+	nearAhead    = 2048 // how far ahead the short seeds reach
+	batch        = 16   // the number of index entries that are loaded together
+	nearBits     = 14
+	lookBack     = 1024 // how much of the earlier matches a new match may replace
+	giveUp       = 64   // how far the score of an extension may fall below its best
 )
 
 // searcher finds the matches of one frame. It follows a diagonal while most bytes are equal. Elsewhere it looks for a
@@ -24,6 +26,7 @@ type searcher struct {
 	matches []match // the last one is on the current diagonal, and may still grow
 	recent  recents
 	tables  tables
+	touched uint32 // keeps the compiler from removing index.touch
 	// near holds the low bits of offsets in the base, by the hash of 8 bytes. The range that was added last is
 	// nearStart to nearEnd.
 	near               [1 << nearBits]uint32
@@ -34,6 +37,7 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	s.frame, s.matches, s.recent, s.nearStart, s.nearEnd = frame, append(s.matches[:0], match{}), recents{}, 0, 0
 	clear(s.near[:])
 	s.tables = tables{old: s.tables.old}
+	step, batchEnd := 1, 0
 	// The limit on matches bounds the memory.
 	for p, steps := 0, 0; p+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
 		if steps%4096 == 0 && ctx.Err() != nil {
@@ -49,12 +53,18 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 			diagonal, found = s.better(p, lost)
 		}
 		if !found {
-			p += min(lost>>6, 30) | 1 // The step grows in new data. It is odd, so that it meets the stride of the index.
+			if p >= batchEnd {
+				// The step grows in new data. It is odd, so that it meets the stride of the index.
+				step = min(lost>>6, 30) | 1
+				batchEnd = p + batch*step
+				s.touched += s.index.touch(frame[min(p+step, len(frame)):min(batchEnd+seedSize, len(frame))], step)
+			}
+			p += step
 			continue
 		}
 		s.follow(p, diagonal)
 		p = s.run(p+length, diagonal)
-		s.last().end = p
+		s.last().end, batchEnd = p, 0
 	}
 	s.last().end = s.forward(*s.last(), len(frame))
 	kept := s.matches[:0]
@@ -111,7 +121,7 @@ func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 
 // worth estimates what a change to the diagonal at p saves.
 func (s *searcher) worth(p int, diagonal int64, currentScore int) int {
-	gain := s.score(p, diagonal, span) - currentScore
+	gain := s.score(p, diagonal, span) - max(currentScore, literalScore)
 	if gain <= nearCost {
 		return 0
 	}
