@@ -27,11 +27,12 @@ const (
 	methodLibrary
 )
 
-// Nominal bytes of tar per second on one core.
+// Nominal bytes per second on one core: of a tar, and for searchSpeed of the difference.
 const (
-	unpackSpeed = 250e6
-	diffSpeed   = 80e6 // with the index
-	patchSpeed  = 400e6
+	unpackSpeed = 300e6
+	diffSpeed   = 250e6 // with the index
+	patchSpeed  = 1000e6
+	searchSpeed = 2.5e6
 )
 
 // ErrNoRecipe means that no known method compresses a tar as the layer's builder did.
@@ -61,7 +62,7 @@ func methodFor(head []byte, libraries recompress.Set) (method, error) {
 	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")):
 		return method{}, fmt.Errorf("%w: it is zstd of another library or version", ErrNoRecipe)
 	}
-	return method{id: methodPlain, builder: "not compressed", speed: 2 * patchSpeed}, nil
+	return method{id: methodPlain, builder: "not compressed", speed: patchSpeed}, nil
 }
 
 func (m method) split(ctx context.Context, blob io.Reader, tar, recipe io.Writer, workers int) error {
@@ -88,10 +89,14 @@ type Estimate struct {
 
 func (m method) estimate(tar, recipe, diff int64) Estimate {
 	at := func(speed float64) time.Duration { return time.Duration(float64(tar) / speed * float64(time.Second)) }
+	search := time.Duration(float64(diff) / searchSpeed * float64(time.Second))
+	if float64(diff) > 0.9*float64(tar) {
+		search /= 20 // random bytes are skipped
+	}
 	both := at(unpackSpeed) + at(m.speed)
 	return Estimate{
 		Builder: m.builder, Size: recipe + diff, Recipe: recipe, Tar: tar,
-		Make: both + at(diffSpeed), Rebuild: both + at(patchSpeed),
+		Make: both + at(diffSpeed) + search, Rebuild: both + at(patchSpeed),
 	}
 }
 

@@ -112,6 +112,7 @@ func testDelta(t *testing.T) {
 	}
 	time.Sleep(5 * time.Second)
 	before := toSZ.Bytes()
+	sz.settings += "delta: always\n" // or else it would measure its link with this small layer
 	sz.start()
 	sz.shows("app/web:2", appImage(5).Manifest.Digest)
 	if sum(deltasMade, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
