@@ -96,7 +96,10 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
 	a.deltas, err = deltas.New(deltas.Deps{
 		Config: a.Config, Env: a.env, Content: server, Metrics: a.Metrics, Logger: a.Logger,
-		Saved: func(n int64) { a.Counts.Saved.WithLabelValues(metrics.SavedDelta).Add(float64(n)) },
+		Saved: func(n int64) {
+			a.Counts.Saved.WithLabelValues(metrics.SavedDelta).Add(float64(n))
+			a.links.Meter.AddSaved(n)
+		},
 	})
 	if err != nil {
 		return err

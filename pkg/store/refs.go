@@ -54,6 +54,8 @@ type Receipt struct {
 	Bytes int64 `json:"bytes,omitempty"`
 	// Sources are the sites that sent them, the largest sender first.
 	Sources []string `json:"sources,omitempty"`
+	// Saved is how many more bytes they would have sent without deltas.
+	Saved int64 `json:"saved,omitempty"`
 }
 
 // RefState returns the last stored state, or ok = false if there is none.

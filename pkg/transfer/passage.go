@@ -160,6 +160,9 @@ func (p *Passage) Free(off int64) { p.w.Free(off) }
 // Gave returns how many bytes each site has sent.
 func (p *Passage) Gave() map[string]int64 { return p.h.Gave() }
 
+// Saved returns how many bytes a delta has saved.
+func (p *Passage) Saved() int64 { return p.h.Saved() }
+
 // Release ends the passage.
 func (p *Passage) Release() { p.h.Release() }
 

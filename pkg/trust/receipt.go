@@ -16,6 +16,9 @@ type Receipt struct {
 	// Asked means that the registry has answered now, with Shown.
 	Asked bool
 	Shown string
+	// BytesReceived and BytesSaved are what the delivery cost, and what deltas saved. They are only shown to people,
+	// and are not signed, so that older agents can verify the rest.
+	BytesReceived, BytesSaved int64
 }
 
 // ReceiptMessage returns what a site signs with the key of its certificate.

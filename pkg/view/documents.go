@@ -191,6 +191,10 @@ type Site struct {
 	Purge string `json:"purge,omitempty"`
 	// Confirmed means that the site has just asked its registry for Digest, instead of a report from which it follows.
 	Confirmed bool `json:"confirmed,omitempty"`
+	// BytesReceived is what the site fetched for Digest, and BytesSaved how much more that would have been without
+	// deltas. Only a site that was asked has them.
+	BytesReceived int64 `json:"bytesReceived,omitempty"`
+	BytesSaved    int64 `json:"bytesSaved,omitempty"`
 }
 
 // Pending is the document of /api/v1/pending.
@@ -462,6 +466,7 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 			Cause: s.GetTrouble().GetCause(), ExactCause: s.GetTrouble().GetExactCause(),
 			Summary: s.GetTrouble().GetSummary(), Mend: s.GetTrouble().GetMend(), Held: s.GetHeld(),
 			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
+			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(),
 		})
 	}
 	return sites

@@ -31,6 +31,8 @@ type groupLink struct {
 	Backlog    []linkBacklog `json:"backlog"`
 	BytesToday int64         `json:"bytesToday"`
 	BytesMonth int64         `json:"bytesMonth"`
+	SavedToday int64         `json:"savedToday,omitempty"`
+	SavedMonth int64         `json:"savedMonth,omitempty"`
 	Timezone   string        `json:"timezone"`
 	Day        []linkSample  `json:"day,omitempty"`
 	Unknown    string        `json:"unknown"`
@@ -78,6 +80,7 @@ func LinksOf(r *adminv1.LinksResponse) Links {
 			Group: x.GetGroup(), Parent: x.GetParent(), Carrier: x.GetCarrier(), Rate: x.GetRate(), Capacity: x.GetCapacity(),
 			Budget: linkBudgetOf(x.GetBudget()), Children: linkBudgetOf(x.GetChildren()), Backlog: []linkBacklog{},
 			BytesToday: x.GetBytesToday(), BytesMonth: x.GetBytesMonth(), Timezone: x.GetTimezone(), Unknown: x.GetUnknown(),
+			SavedToday: x.GetSavedToday(), SavedMonth: x.GetSavedMonth(),
 		}
 		for _, c := range x.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
@@ -132,7 +135,9 @@ func (d Links) Text(s Style) string {
 		}
 	}
 	if len(rows) > 0 {
-		head, rows, _ := withoutEmpty([]string{"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "NOTE"}, rows)
+		head, rows, _ := withoutEmpty([]string{
+			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "SAVED TODAY/MONTH", "NOTE",
+		}, rows)
 		parts = append(parts, table(s, head, rows))
 	}
 	for _, a := range d.Absent {
@@ -159,10 +164,13 @@ func (l groupLink) row(now *time.Time) []cell {
 		}
 	}
 	if l.Unknown != "" {
-		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {text: l.Unknown, color: red}}
+		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {}, {text: l.Unknown, color: red}}
 	}
 	var left int64
-	var done string
+	var done, saved string
+	if l.SavedMonth > 0 {
+		saved = Bytes(l.SavedToday) + " / " + Bytes(l.SavedMonth)
+	}
 	var classes []string
 	for _, c := range l.Backlog {
 		left, done = left+c.Bytes, c.eta(now)
@@ -170,7 +178,7 @@ func (l groupLink) row(now *time.Time) []cell {
 	}
 	return []cell{
 		plain(l.Group), number(bitsText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
-		number(Bytes(l.BytesToday)), number(Bytes(l.BytesMonth)), plain(strings.Join(classes, ", ")),
+		number(Bytes(l.BytesToday)), number(Bytes(l.BytesMonth)), amount(saved), plain(strings.Join(classes, ", ")),
 	}
 }
 
@@ -204,6 +212,9 @@ func (l groupLink) details(s Style, now *time.Time) string {
 		line("Children:", "%s", l.Children.sentence(now))
 	}
 	line("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
+	if l.SavedMonth > 0 {
+		line("Saved:", "%s today, %s this month, by deltas", Bytes(l.SavedToday), Bytes(l.SavedMonth))
+	}
 	line("Last day:", "%s", l.lastDay())
 	var rows [][]cell
 	for _, c := range l.Backlog {

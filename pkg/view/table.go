@@ -52,11 +52,13 @@ func stateColor(state string) string {
 type cell struct {
 	text, color string
 	right       bool
+	named       bool // it has the name of its column also if it ends a line below its row
 }
 
 func plain(text string) cell  { return cell{text: text} }
 func number(text string) cell { return cell{text: text, right: true} }
 func state(text string) cell  { return cell{text: text, color: stateColor(text)} }
+func amount(text string) cell { return cell{text: text, right: true, named: true} }
 
 // table aligns columns. It also makes all cells safe to print. On a terminal that is too narrow, the last columns
 // continue in lines of their own below each row.
@@ -133,7 +135,7 @@ func rest(head []string, row []cell) string {
 	for i, c := range row {
 		switch {
 		case c.text == "":
-		case head[i] == "" || i == len(head)-1 && strings.Contains(c.text, " "):
+		case head[i] == "" || i == len(head)-1 && !c.named && strings.Contains(c.text, " "):
 			parts = append(parts, c.text)
 		default:
 			parts = append(parts, strings.ToLower(head[i])+" "+c.text)

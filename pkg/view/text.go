@@ -84,6 +84,13 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 			*last = slices.Insert(*last, 2, plain(cmp.Or(x.RegistryRef, "same")))
 		}
 	}
+	if slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 }) {
+		at := len(head) - 1
+		for i, x := range sites {
+			rows[i] = slices.Insert(rows[i], at, amount(bytesText(x.BytesReceived)), amount(bytesText(x.BytesSaved)))
+		}
+		head, rows, _ = withoutEmpty(slices.Insert(head, at, "RECEIVED", "SAVED"), rows)
+	}
 	return table(s, head, rows)
 }
 

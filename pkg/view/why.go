@@ -74,6 +74,8 @@ type Receipt struct {
 	At      *time.Time `json:"at,omitempty"`
 	Bytes   int64      `json:"bytes"`
 	Sources []string   `json:"sources"`
+	// BytesSaved is how many more bytes it would have been without deltas.
+	BytesSaved int64 `json:"bytesSaved,omitempty"`
 }
 
 // WhyOf converts a response.
@@ -106,7 +108,8 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(),
 	}
 	if r := h.GetReceipt(); r != nil {
-		doc.Receipt = &Receipt{At: moment(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...)}
+		doc.Receipt = &Receipt{At: moment(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...),
+			BytesSaved: r.GetBytesSaved()}
 	}
 	return doc
 }
@@ -192,6 +195,9 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	if r := h.Receipt; r != nil && last {
 		add("delivered %s, %s%s", ago(now, r.At), Bytes(r.Bytes), from(r.Sources))
+		if r.BytesSaved > 0 {
+			add("deltas saved %s", Bytes(r.BytesSaved))
+		}
 	}
 	if h.State != "delivered" && h.Summary != "" && !h.onlyAway() {
 		add("%s", h.Summary)

@@ -386,3 +386,18 @@ func TestRefPage_Held(t *testing.T) {
 		}
 	}
 }
+
+// TestRefPage_Saved: the page of a ref has the savings of each site, and their sum.
+func TestRefPage_Saved(t *testing.T) {
+	got := strings.Join(newScript(t).call(`(sites) => { const el = document.createElement("p"), page = require("pages-ref.js");
+		el.append(...page.summary({ ref: "app/web:1", revision: 1 }, sites), ...page.notYet(sites, "app/web:1").filter(Boolean)); return texts(el); }`,
+		[]map[string]any{
+			{"site": "gd-a", "group": "hq/gd", "state": "held", "bytesReceived": 11 << 20, "bytesSaved": 40 << 20},
+			{"site": "hn-a", "group": "hq/hn", "state": "delivered", "bytesSaved": 30 << 20},
+		}), "\n")
+	for _, want := range []string{"已接收", "11", "增量传输节省 40", "增量传输节省 70"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in:\n%s", want, got)
+		}
+	}
+}

@@ -30,7 +30,8 @@ func someLinks() *adminv1.LinksResponse {
 	office := &adminv1.LinkBudget{Name: "office", Rate: 2e6, NextChange: in(3 * time.Hour), NextRate: -1, UrgentExceeds: true}
 	busy := &adminv1.Link{
 		Group: "hq/gd", Parent: "hq", Carrier: "gd-a", Rate: 1_970_000, Capacity: 9_400_000, Budget: office, Children: office,
-		BytesToday: 7 << 30, BytesMonth: 131 << 30, Timezone: "Asia/Shanghai", Backlog: []*adminv1.LinkBacklog{
+		BytesToday: 7 << 30, BytesMonth: 131 << 30, SavedToday: 41 << 30, SavedMonth: 900 << 30,
+		Timezone: "Asia/Shanghai", Backlog: []*adminv1.LinkBacklog{
 			{Priority: transferv1.Priority_PRIORITY_URGENT, Refs: 1, Bytes: 20 << 20, DoneAt: in(18 * time.Second)},
 			{Priority: transferv1.Priority_PRIORITY_BACKLOG, Refs: 214, Bytes: 10 << 30, DoneAt: in(5 * time.Hour)},
 		},

@@ -14,7 +14,7 @@ import { t } from "./words.js";
  * @typedef {{class: string, refs: number, bytes: number, doneAt: string | null}} Backlog
  * @typedef {{group: string, parent: string, carrier: string, bitsPerSecond: number, capacityBitsPerSecond: number,
  *   budget: Budget | null, children: Budget | null, backlog: Backlog[], bytesToday: number, bytesMonth: number,
- *   timezone: string, day?: import("./link-plot.js").Sample[], unknown: string}} Link
+ *   savedToday?: number, savedMonth?: number, timezone: string, day?: import("./link-plot.js").Sample[], unknown: string}} Link
  * @typedef {{asOf: string, absent: {group: string, site: string, reason: string}[], links: Link[]}} Links
  */
 
@@ -66,6 +66,9 @@ const head = (title, doc, error) => [
   doc?.absent.filter((a) => !doc.links.some((l) => l.group === a.group && l.unknown))
     .map((a) => h("p", { class: "callout" }, t("links.absent", a.site || a.group, said(a.reason))))];
 
+/** @param {number} [n] */
+const saved = (n) => (n ? below(t("saved", bytes(n))) : null);
+
 /**
  * @param {Link[]} links
  * @param {Links} doc
@@ -77,7 +80,7 @@ const linkTable = (links, doc) => table(
     if (l.unknown) return [[name, h("div", { class: "bad" }, said(l.unknown))], "–", budget(l.budget), "–", "–", "–", "–"];
     return [name, bitRate(l.bitsPerSecond), budget(l.budget),
       last ? [bytes(l.backlog.reduce((n, c) => n + c.bytes, 0)), below(...l.backlog.map((c) => className(c) + " " + bytes(c.bytes)))] : "–",
-      last ? eta(last, doc) : "–", bytes(l.bytesToday), bytes(l.bytesMonth)];
+      last ? eta(last, doc) : "–", [bytes(l.bytesToday), saved(l.savedToday)], [bytes(l.bytesMonth), saved(l.savedMonth)]];
   }));
 
 /** @param {Live} live */
@@ -105,7 +108,8 @@ function linkFacts(l) {
       b.configuredBitsPerSecond > 0 && "limits.download: " + bitRate(b.configuredBitsPerSecond))]],
     [t("links.override"), b?.override && [t("links.until", stamp(b.override.until), b.override.by), below(b.override.reason)]],
     [t("links.children"), l.children && budget(l.children)],
-    [t("links.today"), known([bytes(l.bytesToday), below(l.timezone)])], [t("links.month"), known(bytes(l.bytesMonth))],
+    [t("links.today"), known([bytes(l.bytesToday), below(l.timezone), saved(l.savedToday)])],
+    [t("links.month"), known([bytes(l.bytesMonth), saved(l.savedMonth)])],
   ]);
 }
 

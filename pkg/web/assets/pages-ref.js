@@ -41,12 +41,12 @@ export function refPage(live, ref, go) {
 
 export function summary(doc, sites) {
   const wanted = sites.filter((x) => x.state !== "unsubscribed"), done = wanted.filter((x) => x.state === "delivered").length, left = sites.reduce((n, x) => n + x.bytesLeft, 0);
-  const at = doc.ref.search(/[:@]/);
+  const at = doc.ref.search(/[:@]/), saved = sites.reduce((n, x) => n + (x.bytesSaved || 0), 0);
   return [
     h("div", { class: "headline" }, h("h1", { class: "mono" }, doc.ref.slice(0, at), h("span", { class: "tagname" }, doc.ref.slice(at)))),
     h("p", { class: "sum" }, doc.digest || doc.held ? h("code", { class: "digest" }, doc.digest || t("ref.nothing"), doc.held ? " → " + doc.held : "") : h("span", {}, t("ref.deleted")), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))),
     h("div", { class: "chips" }, h("span", { class: "big" }, t("ref.delivered", count(done), count(wanted.length))), counts(sites).map(([state, n]) => h("span", { class: "chip" }, stateWord(state, stateName(state)), h("b", {}, count(n)))),
-      left > 0 ? h("span", { class: "chip" }, t("left", bytes(left))) : null),
+      left > 0 ? h("span", { class: "chip" }, t("left", bytes(left))) : null, saved > 0 ? h("span", { class: "chip" }, t("saved", bytes(saved))) : null),
   ];
 }
 
@@ -108,8 +108,10 @@ export function notYet(sites, ref) {
 
 function listOf(sites, ref, most = Infinity) {
   const sorted = [...sites].sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5) || byPlace(a, b));
-  return table([t("site"), t("site.state"), t("ref.shows"), t("ref.left"), t("ref.since"), t("ref.next"), t("ref.why")], sorted.slice(0, most).map((x) => [
+  const ifSaved = sites.some((x) => x.bytesSaved > 0) ? (cell) => [cell] : () => [];
+  const received = (x) => [x.bytesReceived > 0 ? bytes(x.bytesReceived) : "–", x.bytesSaved > 0 ? h("div", { class: "quiet" }, t("saved", bytes(x.bytesSaved))) : null];
+  return table([t("site"), t("site.state"), t("ref.shows"), ...ifSaved(t("ref.received")), t("ref.left"), t("ref.since"), t("ref.next"), t("ref.why")], sorted.slice(0, most).map((x) => [
     [link("/site/" + x.site, x.site), " ", h("span", { class: "quiet" }, x.group), x.registryRef ? h("div", {}, h("code", { class: "quiet" }, x.registryRef)) : null], stateWord(x.state, stateName(x.state)),
-    x.digest ? h("code", {}, short(x.digest)) : h("span", { class: "quiet" }, x.state === "unknown" ? "?" : t("ref.nothing")), x.bytesLeft > 0 ? bytes(x.bytesLeft) : "–", timeOfDay(x.since) || "–",
+    x.digest ? h("code", {}, short(x.digest)) : h("span", { class: "quiet" }, x.state === "unknown" ? "?" : t("ref.nothing")), ...ifSaved(received(x)), x.bytesLeft > 0 ? bytes(x.bytesLeft) : "–", timeOfDay(x.since) || "–",
     x.nextAttempt ? [timeOfDay(x.nextAttempt), " ", h("span", { class: "quiet" }, t("ref.attempts", x.attempts))] : "–", reasonCell(x, x.site, ref)]));
 }

@@ -66,6 +66,7 @@ function lines(x, now) {
   if (x.link) out.push(t("why.link", said(x.link)));
   if (x.away) out.push(t("why.away", said(x.away)));
   if (x.receipt) out.push([glyph("delivered", 14), " ", t("why.receipt", stamp(x.receipt.at), bytes(x.receipt.bytes), x.receipt.sources.join(", ") || t("why.here"))]);
+  if (x.receipt?.bytesSaved) out.push(t("saved", bytes(x.receipt.bytesSaved)));
   // With a summary, the reason only has the full error.
   if ((x.summary ? x.state !== "delivered" || x.cause === "no-platform" : x.reason) && !onlyAway(x)) out.push(reasonOf(x));
   if (x.attempts > 0) out.push([t("ref.attempts", x.attempts), x.nextAttempt ? " · " + t("ref.next") + " " + timeOfDay(x.nextAttempt) : ""].join(""));

@@ -56,7 +56,7 @@ func (s *Server) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.Top
 func (p *Parts) ownTransfers() *adminv1.TopResponse {
 	t := &adminv1.TopResponse{AsOf: timestamppb.Now()}
 	roster := p.Node.Roster()
-	for _, f := range p.Sites.Fetcher.Active() {
+	for _, f := range source.Transfers(p.Sites.Fetcher.Active()) {
 		t.Transfers = append(t.Transfers, p.transferOf(f, roster))
 	}
 	limitTop(t, topPerAgent)

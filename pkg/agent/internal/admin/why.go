@@ -295,8 +295,8 @@ func (p *Parts) addTransfer(hops []*adminv1.WhyHop) {
 	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != p.Config.Site {
 		return
 	}
-	for _, f := range p.Sites.Fetcher.Active() {
-		if f.Digest == wanted {
+	for _, f := range source.Transfers(p.Sites.Fetcher.Active()) {
+		if f.Digest == wanted || hops[0].GetBlob() == nil && f.Request.Delta.Target == wanted {
 			hops[0].Blob = source.BlobProgress(f)
 		}
 	}

@@ -75,9 +75,9 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	up := &upload{req: req, arrived: arrived{d: d}}
 	mounted := false
 	defer func() {
-		sent, opened := up.close(ctx, err)
+		sent, saved, opened := up.close(ctx, err)
 		if opened {
-			d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), sent)
+			d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), sent, saved)
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()
@@ -127,14 +127,15 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 	return u.blob, err
 }
 
-// close closes the blob if it was opened, and returns how many bytes each sender gave.
-func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, opened bool) {
+// close closes the blob if it was opened, and returns how many bytes each sender gave and a delta saved.
+func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, saved int64, opened bool) {
 	u.opening.Hold()
 	defer u.opening.Unlock()
 	if u.closed = true; u.blob == nil {
-		return nil, false
+		return nil, 0, false
 	}
-	return u.blob.Close(ctx, result), true
+	sent, saved = u.blob.Close(ctx, result)
+	return sent, saved, true
 }
 
 // Size implements registry.BlobSource.

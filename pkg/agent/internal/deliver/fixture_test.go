@@ -103,9 +103,9 @@ func (b *mapBlob) ReadAt(p []byte, off int64) (int, error) {
 func (b *mapBlob) Room() int64    { return b.room }
 func (b *mapBlob) Free(off int64) { b.freed.Store(off) }
 
-func (b *mapBlob) Close(context.Context, error) map[string]int64 {
+func (b *mapBlob) Close(context.Context, error) (map[string]int64, int64) {
 	b.closed.Add(1)
-	return map[string]int64{"map": int64(len(b.content))}
+	return map[string]int64{"map": int64(len(b.content))}, 0
 }
 
 // site is a Deliverer with a registry and a source in memory. All its tags are in the repository "app".

@@ -114,7 +114,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		w.waitHere(h)
 	case p != nil:
 		setPending(h, p)
-		for _, f := range w.Fetches() {
+		for _, f := range source.Transfers(w.Fetches()) {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				h.Blob = source.BlobProgress(f)
 			}
@@ -136,7 +136,7 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil &&
 		st.Receipt.Digest == h.GetDigest() {
 		h.Receipt = &adminv1.Receipt{At: words.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
-			Sources: st.Receipt.Sources}
+			BytesSaved: st.Receipt.Saved, Sources: st.Receipt.Sources}
 	}
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()

@@ -75,6 +75,8 @@ func sum(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *admin
 		link.Rate += part.GetRate()
 		link.BytesToday += part.GetBytesToday()
 		link.BytesMonth += part.GetBytesMonth()
+		link.SavedToday += part.GetSavedToday()
+		link.SavedMonth += part.GetSavedMonth()
 		for _, x := range part.GetDay() { // the members' clocks may be in different quarters
 			if i := slices.IndexFunc(link.GetDay(), func(y *adminv1.LinkSample) bool {
 				return y.GetStart().GetSeconds() == x.GetStart().GetSeconds()

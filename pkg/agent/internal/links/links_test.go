@@ -101,6 +101,23 @@ func TestCounts(t *testing.T) {
 	})
 }
 
+// TestSavings: savings are stored, summed over the members, and not counted as traffic.
+func TestSavings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		state := newState(t)
+		s := newSite(t, state, new(int64))
+		time.Sleep(48 * time.Hour) // the month has begun in every zone
+		s.Meter.AddSaved(100)
+		time.Sleep(48 * time.Hour)
+		s.Meter.AddSaved(20)
+		must(t, s.Meter.save())
+		l := sum([]*adminv1.Link{s.Own(false), newSite(t, state, new(int64)).Own(false)}, "gd-a", nil)
+		if l.GetSavedToday() != 40 || l.GetSavedMonth() != 240 || l.GetBytesMonth() != 0 {
+			t.Errorf("got %v, want 40 bytes saved today and 240 this month", l)
+		}
+	})
+}
+
 // TestMeter_Bounded: old days leave the store, also after a write has failed. A damaged day is left out.
 func TestMeter_Bounded(t *testing.T) {
 	state := newState(t)

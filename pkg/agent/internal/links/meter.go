@@ -41,6 +41,8 @@ type day struct {
 	Out [quartersPerDay]int64 `json:"out"`
 	// Limit is the highest rate that was allowed; nil: it was not noted.
 	Limit [quartersPerDay]*int64 `json:"limit"`
+	// Saved is what deltas have kept off the link.
+	Saved [quartersPerDay]int64 `json:"saved,omitzero"`
 }
 
 // Meter counts the bytes that this site exchanges with the groups above. It knows no time zone, so its counts stay
@@ -115,6 +117,14 @@ func (m *Meter) add(now time.Time, in, out int) {
 	r.bytes += int64(in)
 }
 
+// AddSaved counts bytes that a delta has saved now.
+func (m *Meter) AddSaved(bytes int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	d, i := m.edit(time.Now())
+	d.Saved[i] += bytes
+}
+
 // noteLimit records a rate that is allowed now. A later change of the budget thus leaves the past as it was.
 func (m *Meter) noteLimit(now time.Time, rate int64) {
 	m.mu.Lock()
@@ -149,9 +159,22 @@ func (m *Meter) at(t time.Time) (in, out int64, limit *int64) {
 
 // totals returns the bytes in both directions on the day and in the month of a time, in its zone.
 func (m *Meter) totals(now time.Time) (today, month int64) {
+	return m.sums(now, func(d *day, i int64) int64 { return d.In[i] + d.Out[i] })
+}
+
+// savings is like totals for the bytes that deltas have saved.
+func (m *Meter) savings(now time.Time) (today, month int64) {
+	return m.sums(now, func(d *day, i int64) int64 { return d.Saved[i] })
+}
+
+func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, month int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for t := now; t.Month() == now.Month(); t = t.Add(-quarter) {
-		in, out, _ := m.at(t)
-		if month += in + out; t.Day() == now.Day() {
+		if n, i := slot(t); m.days[n] != nil {
+			month += count(m.days[n], i)
+		}
+		if t.Day() == now.Day() {
 			today = month
 		}
 	}

@@ -136,6 +136,7 @@ func (s *Site) Own(day bool) *adminv1.Link {
 	}
 	link.Parent, link.Rate = cmp.Or(roster.Parent, link.Parent), s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)
+	link.SavedToday, link.SavedMonth = s.Meter.savings(now)
 	if roster.IsCarrier || roster.Carrier == "" && roster.IsRoot {
 		link.Carrier, link.Capacity, link.Backlog = roster.Carrier, 8*s.Capacity(), s.Backlog.count(now)
 		l.estimate(link, now)

@@ -78,6 +78,9 @@ func questionOf(rec *catalogv1.Record, s *adminv1.SiteRef) question {
 // correct compares the state of a site with what the site itself says.
 func (o *Overview) correct(s *adminv1.SiteRef, raw *catalogv1.Record, r trust.Receipt) {
 	want := s.GetDigest()
+	if shows(r) == r.Digest && r.Digest == s.GetWant() {
+		s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
+	}
 	switch {
 	case s.GetState() == "expired":
 		if s.Digest, s.Confirmed = shows(r), r.Asked; s.GetDigest() != "" && s.GetDigest() == s.GetWant() {

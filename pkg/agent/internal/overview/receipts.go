@@ -86,7 +86,8 @@ func (o *Overview) SignReceipts(
 		}
 		list = append(list, r)
 		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{Ref: r.Ref, Epoch: r.Epoch, Revision: r.Revision,
-			Digest: r.Digest, Accepted: r.Accepted, Asked: r.Asked, Shown: r.Shown})
+			Digest: r.Digest, Accepted: r.Accepted, Asked: r.Asked, Shown: r.Shown,
+			BytesReceived: r.BytesReceived, BytesSaved: r.BytesSaved})
 	}
 	if o.Identity == nil {
 		return out, nil
@@ -132,6 +133,9 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
 	if pending.GetState() == "accepted" {
 		r.Revision, r.Digest, r.Accepted = pending.GetRevision(), pending.GetDigest(), true
+	}
+	if x := st.Receipt; x != nil && x.Digest == r.Digest {
+		r.BytesReceived, r.BytesSaved = x.Bytes, x.Saved
 	}
 	return r, st.Known || pending != nil, nil
 }

@@ -15,6 +15,7 @@ import (
 type effort struct {
 	digest   string           // that is being delivered
 	bytes    map[string]int64 // that each site sent for it, over all attempts
+	saved    int64            // bytes that deltas saved
 	relisted time.Time        // when the referrers were last listed again
 }
 
@@ -32,17 +33,20 @@ func (t *Table) spend(ref catalog.Ref, change func(*effort)) {
 	})
 }
 
-// Receive adds what sites sent for the delivery of a digest. Another digest than before starts a new receipt.
-func (t *Table) Receive(ref catalog.Ref, digest string, from map[string]int64) {
+// Receive adds what sites sent for the delivery of a digest, and what deltas saved. Another digest than before starts
+// a new receipt.
+func (t *Table) Receive(ref catalog.Ref, digest string, from map[string]int64, saved int64) {
 	t.spend(ref, func(e *effort) {
 		sum := map[string]int64{}
 		if e.digest == digest {
 			maps.Copy(sum, e.bytes)
+		} else {
+			e.saved = 0
 		}
 		for site, n := range from {
 			sum[site] += n
 		}
-		e.digest, e.bytes = digest, sum
+		e.digest, e.bytes, e.saved = digest, sum, e.saved+saved
 	})
 }
 
@@ -54,7 +58,7 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 		return nil
 	}
 	t.spend(ref, func(e *effort) { e.digest, e.bytes = "", nil })
-	out := &store.Receipt{Digest: digest, At: time.Now().UTC()}
+	out := &store.Receipt{Digest: digest, At: time.Now().UTC(), Saved: e.saved}
 	out.Sources = slices.DeleteFunc(BySize(e.bytes), func(site string) bool { return e.bytes[site] == 0 })
 	for _, n := range e.bytes {
 		out.Bytes += n
@@ -71,8 +75,9 @@ func BySize(sent map[string]int64) []string {
 
 // laterReceipt returns the receipt to keep for a digest. That is the later one, unless it has fewer bytes, as when
 // only a signature was added, or none: then the site had the image already, and only its record has changed.
+// Saved bytes count, since a delta can be smaller than a signature.
 func laterReceipt(old, later *store.Receipt, digest string) *store.Receipt {
-	if old == nil || old.Digest != digest || later != nil && later.Bytes > 0 && later.Bytes >= old.Bytes {
+	if old == nil || old.Digest != digest || later != nil && later.Bytes > 0 && later.Bytes+later.Saved >= old.Bytes+old.Saved {
 		return later
 	}
 	return old

@@ -13,13 +13,13 @@ import (
 func TestReceipts(t *testing.T) {
 	r := newFixture(t)
 	ref := catalog.Ref{Repository: "team/app", Tag: "1"}
-	r.Receive(ref, "sha256:old", map[string]int64{"gd-a": 1000})
-	r.Receive(ref, "sha256:a", map[string]int64{"hq-a": 10}) // bytes of the old digest do not count
-	r.Receive(ref, "sha256:a", map[string]int64{"hq-b": 20, "hq-c": 0})
+	r.Receive(ref, "sha256:old", map[string]int64{"gd-a": 1000}, 7)
+	r.Receive(ref, "sha256:a", map[string]int64{"hq-a": 10}, 100) // bytes of the old digest do not count
+	r.Receive(ref, "sha256:a", map[string]int64{"hq-b": 20, "hq-c": 0}, 200)
 	if got := r.takeReceipt(ref, "sha256:b"); got != nil {
 		t.Errorf("of another digest: %+v", got)
 	}
-	want := &store.Receipt{Digest: "sha256:a", Bytes: 30, Sources: []string{"hq-b", "hq-a"}}
+	want := &store.Receipt{Digest: "sha256:a", Bytes: 30, Saved: 300, Sources: []string{"hq-b", "hq-a"}}
 	if d := cmp.Diff(want, r.takeReceipt(ref, "sha256:a"), cmpopts.IgnoreFields(store.Receipt{}, "At")); d != "" {
 		t.Error(d)
 	}
@@ -31,9 +31,11 @@ func TestReceipts(t *testing.T) {
 func TestLaterReceipt(t *testing.T) {
 	big, small := &store.Receipt{Digest: "a", Bytes: 9}, &store.Receipt{Digest: "a", Bytes: 1}
 	here := &store.Receipt{Digest: "a"} // it had all the content
+	delta := &store.Receipt{Digest: "a", Bytes: 2, Saved: 90}
 	for name, tt := range map[string]struct{ old, later, want *store.Receipt }{
 		"nothing came now":       {big, nil, big},
 		"a signature came":       {big, small, big},
+		"after a small delta":    {delta, big, delta},
 		"it came once more":      {small, big, big},
 		"only the record is new": {here, &store.Receipt{Digest: "a"}, here},
 		"the first":              {nil, small, small},

@@ -191,7 +191,7 @@ func (r *Health) rate() int64 {
 
 // addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.
 func (r *Health) addBlobs(pending map[string]*treev1.PendingRef) {
-	for _, f := range r.Fetcher.Active() {
+	for _, f := range source.Transfers(r.Fetcher.Active()) {
 		id := f.Request.Repository + ":" + f.Request.Tag
 		p := pending[id]
 		if p == nil || p.GetBlob() != nil || p.GetState() != "delivering" && p.GetState() != "waiting" {

@@ -160,7 +160,8 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	list := make([]trust.Receipt, len(resp.GetReceipts()))
 	for i, r := range resp.GetReceipts() {
 		list[i] = trust.Receipt{Ref: r.GetRef(), Epoch: r.GetEpoch(), Revision: r.GetRevision(), Digest: r.GetDigest(),
-			Accepted: r.GetAccepted(), Asked: r.GetAsked(), Shown: r.GetShown()}
+			Accepted: r.GetAccepted(), Asked: r.GetAsked(), Shown: r.GetShown(),
+			BytesReceived: r.GetBytesReceived(), BytesSaved: r.GetBytesSaved()}
 	}
 	return list
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -109,7 +110,7 @@ func (b *spooled) Wait(ctx context.Context, off int64) (int64, error) {
 
 // Close implements Blob. A leaf need not keep a blob that its registry has: if a site asks for it all the same,
 // it is served from the registry.
-func (b *spooled) Close(ctx context.Context, result error) map[string]int64 {
+func (b *spooled) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {
 		// The copy may have been damaged since it was verified. Verify drops it then, and the next attempt fetches
@@ -119,12 +120,25 @@ func (b *spooled) Close(ctx context.Context, result error) map[string]int64 {
 				"digest", b.req.Digest, "error", err)
 		}
 	}
+	if have, size := b.flight.Progress(); result == nil && have == size {
+		_ = b.flight.Wait(ctx) // a delta is counted when the blob is committed, which the upload may overtake
+	}
 	if result == nil && b.sites.IsLeaf() && b.flight.Wait(ctx) == nil {
 		defer spool.Evict(b.req.Digest)
 	}
 	defer b.flight.Release()
 	_ = b.Reader.Close()
-	return b.flight.Gave()
+	return b.flight.Gave(), b.flight.Saved()
+}
+
+// Transfers removes from a list of flights those that only wait for the flight of their delta. They show no progress,
+// although content arrives for them.
+func Transfers(flights []transfer.Progress) []transfer.Progress {
+	hasDelta := map[string]bool{}
+	for _, f := range flights {
+		hasDelta[f.Request.Delta.Target] = true
+	}
+	return slices.DeleteFunc(flights, func(f transfer.Progress) bool { return hasDelta[f.Digest] && f.Rate == 0 && !f.Queued })
 }
 
 // BlobProgress returns the progress of a blob for a message.

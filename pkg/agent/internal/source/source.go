@@ -38,9 +38,9 @@ type Blob interface {
 	Wait(ctx context.Context, off int64) (int64, error)
 	// ReadAt reads bytes that Wait has reported.
 	io.ReaderAt
-	// Close ends the read, and returns how many bytes each sender gave. result is that of the upload, so that the
-	// source can drop a copy that is damaged or no longer needed.
-	Close(ctx context.Context, result error) (sent map[string]int64)
+	// Close ends the read, and returns how many bytes each sender gave and how many a delta saved. result is that of
+	// the upload, so that the source can drop a copy that is damaged or no longer needed.
+	Close(ctx context.Context, result error) (sent map[string]int64, saved int64)
 }
 
 // Window is a Blob of which only a part is available at a time.

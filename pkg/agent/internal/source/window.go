@@ -23,6 +23,7 @@ type window struct {
 	mu      sync.Mutex
 	passage *transfer.Passage
 	sent    map[string]int64 // bytes that each site sent in passages that have ended
+	saved   int64            // bytes that deltas saved in them
 	closed  bool
 }
 
@@ -71,6 +72,7 @@ func (w *window) end(passage *transfer.Passage) (closed bool) {
 		for site, n := range passage.Gave() {
 			w.sent[site] += n
 		}
+		w.saved += passage.Saved()
 		passage.Release()
 		w.passage = nil
 	}
@@ -112,10 +114,10 @@ func (w *window) Free(off int64) {
 }
 
 // Close implements Blob.
-func (w *window) Close(context.Context, error) map[string]int64 {
+func (w *window) Close(context.Context, error) (sent map[string]int64, saved int64) {
 	w.mu.Lock()
 	w.closed = true
 	w.mu.Unlock()
 	w.end(w.current())
-	return w.sent
+	return w.sent, w.saved
 }

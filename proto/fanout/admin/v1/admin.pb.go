@@ -286,7 +286,11 @@ type DeliveryReceipt struct {
 	// asked means that the registry has answered now. Only with a nonce in the request.
 	Asked bool `protobuf:"varint,6,opt,name=asked,proto3" json:"asked,omitempty"`
 	// shown is the digest that the registry answered; empty if the tag does not exist.
-	Shown         string `protobuf:"bytes,7,opt,name=shown,proto3" json:"shown,omitempty"`
+	Shown string `protobuf:"bytes,7,opt,name=shown,proto3" json:"shown,omitempty"`
+	// bytes_received is how much was fetched from other sites for the digest. It is not signed.
+	BytesReceived int64 `protobuf:"varint,8,opt,name=bytes_received,json=bytesReceived,proto3" json:"bytes_received,omitempty"`
+	// bytes_saved is how much more that would have been without deltas. It is not signed.
+	BytesSaved    int64 `protobuf:"varint,9,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -368,6 +372,20 @@ func (x *DeliveryReceipt) GetShown() string {
 		return x.Shown
 	}
 	return ""
+}
+
+func (x *DeliveryReceipt) GetBytesReceived() int64 {
+	if x != nil {
+		return x.BytesReceived
+	}
+	return 0
+}
+
+func (x *DeliveryReceipt) GetBytesSaved() int64 {
+	if x != nil {
+		return x.BytesSaved
+	}
+	return 0
 }
 
 // PublishRequest names the ref to publish.
@@ -1668,7 +1686,11 @@ type SiteRef struct {
 	// purge is set if the record is a purge: purged; awaiting-gc (the manifests are deleted, and the registry's
 	// garbage collection has not removed the layers yet); waiting; kept (another record has the image); refused;
 	// or too-old (the agent, or one above it, only deletes the tag). state is delivered for the first two.
-	Purge         string `protobuf:"bytes,30,opt,name=purge,proto3" json:"purge,omitempty"`
+	Purge string `protobuf:"bytes,30,opt,name=purge,proto3" json:"purge,omitempty"`
+	// bytes_received is how much the site fetched from other sites for the digest. 0 if the site was not asked.
+	BytesReceived int64 `protobuf:"varint,31,opt,name=bytes_received,json=bytesReceived,proto3" json:"bytes_received,omitempty"`
+	// bytes_saved is how much more that would have been without deltas.
+	BytesSaved    int64 `protobuf:"varint,32,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1806,6 +1828,20 @@ func (x *SiteRef) GetPurge() string {
 		return x.Purge
 	}
 	return ""
+}
+
+func (x *SiteRef) GetBytesReceived() int64 {
+	if x != nil {
+		return x.BytesReceived
+	}
+	return 0
+}
+
+func (x *SiteRef) GetBytesSaved() int64 {
+	if x != nil {
+		return x.BytesSaved
+	}
+	return 0
 }
 
 // PendingRequest names one site.
@@ -2529,7 +2565,9 @@ type Receipt struct {
 	// repository.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// sources are the sites that sent content, sorted by how much they sent, largest first.
-	Sources       []string `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
+	Sources []string `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
+	// bytes_saved is how much more would have been fetched without deltas.
+	BytesSaved    int64 `protobuf:"varint,4,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2583,6 +2621,13 @@ func (x *Receipt) GetSources() []string {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *Receipt) GetBytesSaved() int64 {
+	if x != nil {
+		return x.BytesSaved
+	}
+	return 0
 }
 
 // TopRequest asks for the transfers in progress.
@@ -10278,7 +10323,11 @@ type Link struct {
 	// day has samples of the last 24 hours, oldest first.
 	Day []*LinkSample `protobuf:"bytes,12,rep,name=day,proto3" json:"day,omitempty"`
 	// unknown says why rates, backlog and bytes are not known. Empty: they are.
-	Unknown       string `protobuf:"bytes,13,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Unknown string `protobuf:"bytes,13,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// saved_today is how many more bytes would have crossed the link since midnight without deltas.
+	SavedToday int64 `protobuf:"varint,14,opt,name=saved_today,json=savedToday,proto3" json:"saved_today,omitempty"`
+	// saved_month is the same since the first day of the month.
+	SavedMonth    int64 `protobuf:"varint,15,opt,name=saved_month,json=savedMonth,proto3" json:"saved_month,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10402,6 +10451,20 @@ func (x *Link) GetUnknown() string {
 		return x.Unknown
 	}
 	return ""
+}
+
+func (x *Link) GetSavedToday() int64 {
+	if x != nil {
+		return x.SavedToday
+	}
+	return 0
+}
+
+func (x *Link) GetSavedMonth() int64 {
+	if x != nil {
+		return x.SavedMonth
+	}
+	return 0
 }
 
 // LinkBudget is a limit now, and its next change.
@@ -10805,7 +10868,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x10ReceiptsResponse\x12<\n" +
 	"\breceipts\x18\x01 \x03(\v2 .fanout.admin.v1.DeliveryReceiptR\breceipts\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +
-	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"\xb5\x01\n" +
+	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"\xfd\x01\n" +
 	"\x0fDeliveryReceipt\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\tR\x05epoch\x12\x1a\n" +
@@ -10813,7 +10876,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x1a\n" +
 	"\baccepted\x18\x05 \x01(\bR\baccepted\x12\x14\n" +
 	"\x05asked\x18\x06 \x01(\bR\x05asked\x12\x14\n" +
-	"\x05shown\x18\a \x01(\tR\x05shown\"\xf3\x01\n" +
+	"\x05shown\x18\a \x01(\tR\x05shown\x12%\n" +
+	"\x0ebytes_received\x18\b \x01(\x03R\rbytesReceived\x12\x1f\n" +
+	"\vbytes_saved\x18\t \x01(\x03R\n" +
+	"bytesSaved\"\xf3\x01\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -10939,7 +11005,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05notes\x18\x15 \x03(\tR\x05notes\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12\x12\n" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06purged\x18\x1e \x03(\tR\x06purged\"\xd7\x03\n" +
+	"\x06purged\x18\x1e \x03(\tR\x06purged\"\x9f\x04\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -10957,7 +11023,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04held\x18\f \x01(\tR\x04held\x12!\n" +
 	"\fregistry_ref\x18\x14 \x01(\tR\vregistryRef\x12\x1c\n" +
 	"\tconfirmed\x18\x15 \x01(\bR\tconfirmed\x12\x14\n" +
-	"\x05purge\x18\x1e \x01(\tR\x05purge\"L\n" +
+	"\x05purge\x18\x1e \x01(\tR\x05purge\x12%\n" +
+	"\x0ebytes_received\x18\x1f \x01(\x03R\rbytesReceived\x12\x1f\n" +
+	"\vbytes_saved\x18  \x01(\x03R\n" +
+	"bytesSaved\"L\n" +
 	"\x0ePendingRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x10\n" +
@@ -11023,11 +11092,13 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05epoch\x18\x18 \x01(\tR\x05epoch\x12\x1b\n" +
 	"\tsite_away\x18\x19 \x01(\bR\bsiteAway\x12\x14\n" +
 	"\x05ahead\x18\x1a \x01(\bR\x05ahead\x12'\n" +
-	"\x0freport_expected\x18\x1b \x01(\bR\x0ereportExpected\"e\n" +
+	"\x0freport_expected\x18\x1b \x01(\bR\x0ereportExpected\"\x86\x01\n" +
 	"\aReceipt\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x18\n" +
-	"\asources\x18\x03 \x03(\tR\asources\" \n" +
+	"\asources\x18\x03 \x03(\tR\asources\x12\x1f\n" +
+	"\vbytes_saved\x18\x04 \x01(\x03R\n" +
+	"bytesSaved\" \n" +
 	"\n" +
 	"TopRequest\x12\x12\n" +
 	"\x04here\x18\x01 \x01(\bR\x04here\"\xc3\x01\n" +
@@ -11585,7 +11656,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\rLinksResponse\x12/\n" +
 	"\x05as_of\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x12+\n" +
 	"\x05links\x18\x02 \x03(\v2\x15.fanout.admin.v1.LinkR\x05links\x12/\n" +
-	"\x06absent\x18\x03 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\"\xcb\x03\n" +
+	"\x06absent\x18\x03 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\"\x8d\x04\n" +
 	"\x04Link\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x18\n" +
@@ -11602,7 +11673,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"bytesMonth\x12\x1a\n" +
 	"\btimezone\x18\v \x01(\tR\btimezone\x12-\n" +
 	"\x03day\x18\f \x03(\v2\x1b.fanout.admin.v1.LinkSampleR\x03day\x12\x18\n" +
-	"\aunknown\x18\r \x01(\tR\aunknown\"\x92\x02\n" +
+	"\aunknown\x18\r \x01(\tR\aunknown\x12\x1f\n" +
+	"\vsaved_today\x18\x0e \x01(\x03R\n" +
+	"savedToday\x12\x1f\n" +
+	"\vsaved_month\x18\x0f \x01(\x03R\n" +
+	"savedMonth\"\x92\x02\n" +
 	"\n" +
 	"LinkBudget\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
