@@ -207,10 +207,14 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, size int64, 
 		}
 		return fmt.Errorf("%w: method %d is unknown", ErrDamaged, id)
 	})
-	if err == nil && out.left > 0 {
+	if err != nil {
+		return err
+	} else if out.left > 0 {
 		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.left, size)
+	} else if _, err := io.ReadFull(patch, make([]byte, 1)); err != io.EOF {
+		return fmt.Errorf("%w: it does not end with its tar", ErrDamaged)
 	}
-	return err
+	return nil
 }
 
 type bounded struct {
