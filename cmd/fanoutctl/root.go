@@ -82,7 +82,9 @@ func (a *app) commands() []commandGroup {
 
 // otherCommands returns the commands that the help lists last.
 func (a *app) otherCommands() []*cobra.Command {
-	return []*cobra.Command{a.loginCommand(), a.logoutCommand(), a.configCommand(), a.versionCommand(), a.demoCommand()}
+	return []*cobra.Command{
+		a.loginCommand(), a.logoutCommand(), a.configCommand(), a.versionCommand(), a.demoCommand(), a.savingsCommand(),
+	}
 }
 
 func (a *app) root() *cobra.Command {

@@ -20,6 +20,13 @@ const (
 	BaseHead   = 2 << 20
 )
 
+const (
+	// LeastLayer is the size from which a layer may travel as a delta. For less, the questions cost too much.
+	LeastLayer = 32 << 10
+	// A delta must be smaller than Worthwhile times its layer. Otherwise the layer travels whole.
+	Worthwhile = 0.9
+)
+
 // Methods, as the header names them.
 const (
 	methodPlain = iota

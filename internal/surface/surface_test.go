@@ -63,6 +63,7 @@ var documents = map[string]any{
 	"rollout list":                      view.Rollouts{},
 	"rollout show":                      view.Rollout{},
 	"seed export, seed import":          view.Seed{},
+	"savings":                           view.Savings{},
 	"shadow report":                     view.ShadowReport{},
 	"token create":                      view.NewToken{},
 	"token delete":                      view.DeletedToken{},

@@ -146,6 +146,7 @@ func documents() map[string]document {
 			Server: &view.ServerVersion{Version: "v0.1.0", Site: "hq-a", Group: "hq"}},
 		"saved":    view.SavedCatalog{SchemaVersion: 1, File: "/backup/catalog", Epoch: "e1", Revision: 42, Records: 1},
 		"restored": view.RestoredOf(&adminv1.RestoreCatalogResponse{Epoch: "e2", From: "e1", Revision: 42, Records: 17}),
+		"savings":  savings,
 		"verify":   verified,
 		"doctor":   doctor,
 		"why":      why, "why_away": whyAway,

@@ -21,8 +21,6 @@ import (
 )
 
 const (
-	// leastBlob is the size from which a layer may travel as a delta. For less, the questions cost too much.
-	leastBlob = 32 << 10
 	// maxWorkers bounds the threads for one delta, and with them its memory.
 	maxWorkers = 4
 	// spareDisk is the space that temporary files leave on the disk of the agent's databases.

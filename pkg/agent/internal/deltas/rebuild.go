@@ -16,9 +16,8 @@ import (
 )
 
 const (
-	// A delta is used only if it has at most worthwhile times the bytes of its target, and with "auto" only if the layer
-	// is then expected at most tolerated times as late.
-	worthwhile, tolerated = 0.9, 1.1
+	// With "auto", a delta is used only if the layer is then expected at most tolerated times as late.
+	tolerated = 1.1
 	// With "auto", no delta is requested for a layer that crosses the link within shortTransfer, or at more than
 	// fastLink bytes per second. No processor rebuilds layers that fast.
 	shortTransfer = 150 * time.Millisecond
@@ -41,7 +40,7 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	s.mu.Lock()
 	failed := time.Since(s.failed[r.Request.Digest]) < failureLasts
 	s.mu.Unlock()
-	if failed || s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < leastBlob {
+	if failed || s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
 		return nil
 	}
 	result, err := (&attempt{Site: s, Rebuild: r}).run(ctx)
@@ -146,7 +145,7 @@ func (a *attempt) pays(size int64) bool {
 	if st, err := a.Content.Local.Store.Spool().Stat(a.offer.GetDigest()); err == nil {
 		size -= st.Received
 	}
-	if float64(size) >= worthwhile*float64(own) {
+	if float64(size) >= layerdelta.Worthwhile*float64(own) {
 		return false
 	}
 	return a.rate == 0 || float64(seconds(a.offer.GetWaitSeconds())+a.onLink(size)+a.lanes.until(a.job())) <=

@@ -1,0 +1,189 @@
+// Package savings finds out what an update costs. It reads two images from registries, and makes the deltas of their
+// layers as an agent does.
+package savings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"slices"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/layerdelta"
+	"github.com/fanout-io/fanout/internal/recompress"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Job is one comparison.
+type Job struct {
+	Platform string // or "all"
+	Insecure bool
+	CAFile   string
+	// Progress gets the part of the work that is done, from 0 to 1. Its calls do not overlap.
+	Progress func(done float64, text string)
+
+	old, next   *source
+	read, total int64 // bytes of the layers to download
+}
+
+// task is a layer that may get a delta.
+type task struct {
+	row  *view.SavingsLayer
+	base layerdelta.Blob
+	kept bool // the new image still has the base, so that is not an earlier version of this layer
+}
+
+// Run compares two references.
+func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err error) {
+	var platforms registry.PlatformSelector
+	if j.Platform != "all" {
+		if platforms, err = registry.ParsePlatforms([]string{j.Platform}); err != nil {
+			return doc, &advice.Problem{Usage: true,
+				What: fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", j.Platform)}
+		}
+	}
+	if j.old, err = parse(old); err != nil {
+		return doc, err
+	}
+	if j.next, err = parse(next); err != nil {
+		return doc, err
+	}
+	for _, s := range []*source{j.old, j.next} {
+		err := s.load(ctx, j, platforms)
+		if s.client != nil {
+			defer s.client.CloseIdleConnections()
+		}
+		if err != nil {
+			return doc, s.explain(err)
+		}
+	}
+	doc, tasks := j.plan()
+	if len(doc.Images) == 0 {
+		return doc, fmt.Errorf("the images have no platform in common: the old one is for %s, and the new one for %s",
+			j.old.images[0].Platform, j.next.images[0].Platform)
+	}
+	for _, t := range tasks {
+		if err := j.measure(ctx, t); err != nil {
+			return doc, err
+		}
+		doc.SentBytes -= t.row.Bytes - t.row.SentBytes
+		doc.RebuildSeconds += t.row.RebuildSeconds
+		doc.Factor = float64(doc.ChangedBytes) / float64(doc.SentBytes)
+	}
+	return doc, nil
+}
+
+// plan returns the document as it is without deltas, and the deltas to try.
+func (j *Job) plan() (doc view.Savings, tasks []task) {
+	doc = view.Savings{
+		SchemaVersion: view.SchemaVersion, Old: j.old.String(), New: j.next.String(), NewPlatforms: []string{}, Factor: 1,
+	}
+	known := map[layerdelta.Blob]string{} // the reasons why layers are not sent
+	for _, old := range j.old.images {
+		for _, layer := range old.Layers {
+			known[layer] = view.NoDeltaUnchanged
+		}
+	}
+	for _, next := range j.next.images {
+		at := slices.IndexFunc(j.old.images, next.Fits)
+		if at < 0 {
+			doc.NewPlatforms = append(doc.NewPlatforms, next.Platform)
+			continue
+		}
+		rows := make([]view.SavingsLayer, len(next.Layers))
+		for i, layer := range next.Layers {
+			row := &rows[i]
+			if *row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: known[layer]}); row.Reason != "" {
+				continue
+			}
+			known[layer], row.SentBytes = view.NoDeltaShared, layer.Size
+			doc.ChangedBytes += layer.Size
+			if layer.Size < layerdelta.LeastLayer {
+				row.Reason = view.NoDeltaSmall
+			} else if base := layerdelta.Base(j.old.images[at], next, i, j.config); base.Size == 0 {
+				row.Reason = view.NoDeltaBase
+			} else {
+				tasks = append(tasks, task{row, base, slices.Contains(next.Layers, base)})
+				j.total += base.Size + layer.Size
+			}
+		}
+		doc.Images = append(doc.Images, view.SavingsImage{Platform: next.Platform, Layers: rows})
+	}
+	doc.SentBytes = doc.ChangedBytes
+	return doc, tasks
+}
+
+func (j *Job) config(b layerdelta.Blob) []byte {
+	if content, ok := j.old.configs[b]; ok {
+		return content
+	}
+	return j.next.configs[b]
+}
+
+// measure makes the delta of a layer, within the default limits of an agent, and completes its row.
+func (j *Job) measure(ctx context.Context, t task) error {
+	row, start := t.row, j.read+t.base.Size
+	row.Base = t.base.Digest
+	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
+	tar, err := scratch.File()
+	if err != nil {
+		return j.old.explain(err)
+	}
+	defer tar.Close()
+	base, err := j.open(ctx, j.old, t.base)
+	if err == nil {
+		err = layerdelta.Unpack(ctx, base, t.base.Digest, tar)
+		base.Close()
+	}
+	if err != nil {
+		return j.old.explain(fmt.Errorf("layer %s: %w", digests.Short(t.base.Digest), err))
+	}
+	delta, err := layerdelta.Make(ctx, tar, func() (io.ReadCloser, error) {
+		j.read = start
+		return j.open(ctx, j.next, layerdelta.Blob{Digest: row.Digest, Size: row.Bytes})
+	}, layerdelta.Options{
+		Libraries: recompress.Available(), Workers: min(runtime.GOMAXPROCS(0), 4), Scratch: scratch.File,
+		Memory: int64(2 * config.LeastDeltaMemory),
+	})
+	j.read = start + row.Bytes
+	if errors.Is(err, layerdelta.ErrNoRecipe) {
+		row.Reason = view.NoDeltaCompression
+		return nil
+	} else if err != nil {
+		return j.next.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
+	}
+	row.Builder, row.DeltaBytes, row.RecipeBytes = delta.Builder, delta.Size, delta.Recipe
+	switch {
+	case float64(delta.Size) < layerdelta.Worthwhile*float64(row.Bytes):
+		row.SentBytes, row.RebuildSeconds = delta.Size, delta.Rebuild.Seconds()
+	case t.kept:
+		row.Reason = view.NoDeltaBase
+	default:
+		row.Reason = view.NoDeltaDifferent
+	}
+	return delta.Close()
+}
+
+// open returns a layer, and reports the progress while it is read.
+func (j *Job) open(ctx context.Context, s *source, b layerdelta.Blob) (io.ReadCloser, error) {
+	r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
+	return &counted{r, j, "layer " + digests.Short(b.Digest)}, err
+}
+
+type counted struct {
+	io.ReadCloser
+	j    *Job
+	text string
+}
+
+func (c *counted) Read(p []byte) (int, error) {
+	n, err := c.ReadCloser.Read(p)
+	c.j.read += int64(n)
+	c.j.Progress(float64(c.j.read)/float64(c.j.total), c.text)
+	return n, err
+}

@@ -1,0 +1,154 @@
+package savings
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/url"
+	"path"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/layerdelta"
+	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/wording"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// maxConfig bounds the configs that are read, as in an agent.
+const maxConfig = 1 << 20
+
+// source is an image or an index in a registry.
+type source struct {
+	pasted.Name
+	client  *registry.Client
+	images  []layerdelta.Image
+	configs map[layerdelta.Blob][]byte
+}
+
+// parse reads a reference with the defaults of Docker.
+func parse(text string) (*source, error) {
+	n := pasted.Parse(text)
+	if n.Page || !registry.ValidRepository(n.Repository) || n.Tag != "" && !registry.ValidTag(n.Tag) ||
+		strings.Contains(text, "@") && !registry.ValidDigest(n.Digest) {
+		return nil, &advice.Problem{What: fmt.Sprintf("%q is not the name of an image", text), Usage: true,
+			Hint: "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST."}
+	}
+	if n.Host == "" || n.Host == "index.docker.io" {
+		n.Host = "docker.io"
+	}
+	if n.Host == "docker.io" && !strings.Contains(n.Repository, "/") {
+		n.Repository = "library/" + n.Repository
+	}
+	if n.Tag == "" && n.Digest == "" {
+		n.Tag = "latest"
+	}
+	return &source{Name: n, configs: map[layerdelta.Blob][]byte{}}, nil
+}
+
+func (s *source) String() string { return pasted.Join(s.Host+"/"+s.Repository, s.Tag, s.Digest) }
+
+func isLocal(host string) bool {
+	name := (&url.URL{Host: host}).Hostname()
+	return strings.HasSuffix("."+name, ".localhost") || net.ParseIP(name).IsLoopback()
+}
+
+// connect returns the manifest of the reference. It tries plain HTTP only where that is allowed and TLS gets no answer.
+func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
+	for _, scheme := range []string{"https://", "http://"} {
+		s.client, err = registry.New(registry.Config{
+			URL: scheme + s.Host, CAFile: j.CAFile, InsecureSkipVerify: j.Insecure,
+			MayWrite: func(string) (func(), bool) { return nil, false },
+		})
+		if err != nil {
+			return m, err
+		}
+		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
+		e, _ := errors.AsType[*registry.Error](err)
+		if e == nil || e.Status != 0 || isUntrusted(err) || !j.Insecure && !isLocal(s.Host) {
+			break
+		}
+	}
+	return m, err
+}
+
+func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVerificationError)) }
+
+// load reads the images of the selected platforms, with their configs.
+func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSelector) error {
+	root, err := s.connect(ctx, j)
+	if err != nil {
+		return err
+	}
+	if platforms.SelectsNone(root.Content) {
+		return fmt.Errorf("it has no image for %s, only for %s", platforms, strings.Join(registry.Platforms(root.Content), ", "))
+	}
+	manifests := map[string][]byte{}
+	err = platforms.Walk(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+		if digest == root.Digest {
+			return root, nil
+		}
+		return s.client.Manifest(ctx, s.Repository, digest)
+	}, &registry.Descriptor{Digest: root.Digest}, func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
+		manifests[m.Digest] = m.Content
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	all, err := layerdelta.Images(root.Digest, func(digest string) ([]byte, error) { return manifests[digest], nil })
+	for _, m := range all {
+		if m.Platform == "unknown/unknown" { // an attestation
+			continue
+		}
+		if err := s.loadConfig(ctx, m.Config); err != nil {
+			return err
+		}
+		// Without the platform of a single image, it would be compared with all images of an index.
+		var c struct{ OS, Architecture, Variant string }
+		_ = json.Unmarshal(s.configs[m.Config], &c)
+		if p, err := registry.ParsePlatforms([]string{cmp.Or(m.Platform, path.Join(c.OS, c.Architecture, c.Variant))}); err == nil {
+			m.Platform = p.String()
+		}
+		s.images = append(s.images, m)
+	}
+	if err == nil && len(s.images) == 0 {
+		return errors.New("it has no layers")
+	}
+	return err
+}
+
+func (s *source) loadConfig(ctx context.Context, b layerdelta.Blob) error {
+	if b.Size > maxConfig {
+		return nil
+	}
+	r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	s.configs[b], err = io.ReadAll(r)
+	return err
+}
+
+// explain adds the reference and a hint to an error.
+func (s *source) explain(err error) error {
+	p := &advice.Problem{What: s.String() + ": " + wording.Of(err), Err: err}
+	switch {
+	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
+		p.Hint = "Check the name. If the image is private, run: docker login " + s.Host
+	case isUntrusted(err):
+		p.Hint = "Give the authority of the certificate with --ca-file, or use --insecure."
+	case errors.Is(err, registry.ErrUnavailable):
+		p.Hint = "Check the host. A registry on another machine needs --insecure for plain HTTP."
+	case errors.As(err, new(*fs.PathError)) && s.client != nil:
+		p.Hint = "Set TMPDIR to a directory with space for the unpacked layer."
+	}
+	return p
+}

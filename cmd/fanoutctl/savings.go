@@ -1,0 +1,59 @@
+package main
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/savings"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+)
+
+func (a *app) savingsCommand() *cobra.Command {
+	var job savings.Job
+	cmd := &cobra.Command{
+		Use:   "savings OLD NEW",
+		Short: "Show what an update costs with deltas, without an agent",
+		Long: `Show how many bytes a site that has the image OLD receives for the image NEW, layer by layer, and
+why a layer has no delta. The command downloads the changed layers, and makes the deltas as an agent
+does. It needs no agent, and space for one unpacked layer in the temporary directory.
+
+Write the images as for docker or crane: a name without a host is at Docker Hub. They may be in two
+registries. Logins come from "docker login". A registry on this machine may use plain HTTP.
+
+For an index, all platforms that both images have are compared. A layer that they share counts once.
+On a fast link, an agent may send whole layers instead, because they arrive sooner.`,
+		Example: `  fanoutctl savings harbor.example.com/team/app:1.4 harbor.example.com/team/app:1.5
+  fanoutctl savings nginx:1.27.3 nginx:1.27.4 --platform linux/amd64 -o json`,
+		Args: args(2, 2, "two images, OLD and NEW"), ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, cancel := a.bounded(cmd.Context())
+			defer cancel()
+			var board *screen.Board // nil until there is something to download
+			job.Progress = func(done float64, text string) {
+				if board == nil && a.err.Terminal {
+					board = screen.NewBoard(a.stderr, a.err, []string{"deltas"})
+				}
+				if board != nil {
+					board.Set(0, done, text)
+				}
+			}
+			doc, err := job.Run(ctx, args[0], args[1])
+			if board != nil {
+				_ = board.Close() // if stderr doesn't work, there is no place for an error
+			}
+			if err != nil {
+				return cmp.Or(context.Cause(ctx), err)
+			}
+			return a.print(doc)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&job.Platform, "platform", "all", "platform to compare, as OS/ARCHITECTURE[/VARIANT]")
+	f.BoolVar(&job.Insecure, "insecure", false, "allow plain HTTP, and accept any certificate of a registry")
+	f.StringVar(&job.CAFile, "ca-file", "", "authority of a registry's certificate, if the system does not trust it")
+	a.completeFlag(cmd, "platform", fixedCompletion("all", "linux/amd64", "linux/arm64"))
+	a.completeFlag(cmd, "ca-file", completeFiles)
+	return cmd
+}

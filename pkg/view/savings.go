@@ -1,0 +1,120 @@
+package view
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/digests"
+)
+
+// Savings is the document of `savings`.
+type Savings struct {
+	SchemaVersion int            `json:"schemaVersion"`
+	Old           string         `json:"old"`
+	New           string         `json:"new"`
+	Images        []SavingsImage `json:"images"`
+	// NewPlatforms are not compared, because only the new image has them.
+	NewPlatforms []string `json:"newPlatforms"`
+	// ChangedBytes is the size of the layers that the old image lacks, and SentBytes what travels for them.
+	ChangedBytes int64 `json:"changedBytes"`
+	SentBytes    int64 `json:"sentBytes"`
+	// Factor is ChangedBytes divided by SentBytes, or 1 if nothing has changed.
+	Factor float64 `json:"factor"`
+	// RebuildSeconds is how long one ordinary core works at a site that receives the deltas.
+	RebuildSeconds float64 `json:"rebuildSeconds"`
+}
+
+// SavingsImage has the layers of the new image for one platform, which is empty if it is not known.
+type SavingsImage struct {
+	Platform string         `json:"platform"`
+	Layers   []SavingsLayer `json:"layers"`
+}
+
+// SavingsLayer is a layer of the new image.
+type SavingsLayer struct {
+	Digest    string `json:"digest"`
+	Bytes     int64  `json:"bytes"`
+	SentBytes int64  `json:"sentBytes"`
+	// Reason says why no delta is sent: see NoDeltaUnchanged. It is empty if one is sent.
+	Reason string `json:"reason"`
+	// Base is the old layer that was tried, and Builder describes the compression of the new one.
+	Base    string `json:"base"`
+	Builder string `json:"builder"`
+	// DeltaBytes is the size of the delta, even if it is too large to be sent. It includes RecipeBytes.
+	DeltaBytes     int64   `json:"deltaBytes"`
+	RecipeBytes    int64   `json:"recipeBytes"`
+	RebuildSeconds float64 `json:"rebuildSeconds"`
+}
+
+// The reasons of a SavingsLayer.
+const (
+	NoDeltaUnchanged   = "unchanged"
+	NoDeltaShared      = "shared" // with an earlier row, which counts it
+	NoDeltaBase        = "no-earlier-layer"
+	NoDeltaSmall       = "too-small"
+	NoDeltaCompression = "compression"
+	NoDeltaDifferent   = "too-different"
+)
+
+func (l SavingsLayer) note() string {
+	switch l.Reason {
+	case "":
+		return fmt.Sprintf("delta, factor %.1f", float64(l.Bytes)/float64(max(l.SentBytes, 1)))
+	case NoDeltaShared:
+		return "counted above"
+	case NoDeltaCompression:
+		return "compression can't be reproduced"
+	}
+	return strings.ReplaceAll(l.Reason, "-", " ")
+}
+
+// Text returns a table for each platform, and the total. The names of builders are long, so they are footnotes.
+func (d Savings) Text(s Style) string {
+	var b strings.Builder
+	var builders, notes []string
+	for _, image := range d.Images {
+		var rows [][]cell
+		for _, l := range image.Layers {
+			name, builder := strings.TrimPrefix(digests.Short(l.Digest), "sha256:"), ""
+			if l.Builder != "" {
+				if !slices.Contains(builders, l.Builder) {
+					builders = append(builders, l.Builder)
+				}
+				builder = fmt.Sprintf("[%d]", slices.Index(builders, l.Builder)+1)
+			}
+			if l.RecipeBytes > max(l.DeltaBytes/4, l.Bytes/20) {
+				notes = append(notes, fmt.Sprintf("Layer %s needs %s to reproduce its compression. "+
+					"With the default gzip of Docker or BuildKit, it needs almost nothing.", name, Bytes(l.RecipeBytes)))
+			}
+			rows = append(rows, []cell{plain(name), number(Bytes(l.Bytes)), number(Bytes(l.SentBytes)), plain(builder), plain(l.note())})
+		}
+		if image.Platform != "" {
+			b.WriteString(Clean(image.Platform) + "\n")
+		}
+		b.WriteString(table(s, []string{"LAYER", "SIZE", "SENT", "BUILDER", "NOTE"}, rows) + "\n")
+	}
+	say := func(format string, args ...any) { b.WriteString(Fit(Clean(fmt.Sprintf(format, args...))+"\n", 80)) }
+	for i, builder := range builders {
+		say("[%d] %s", i+1, builder)
+	}
+	for _, note := range notes {
+		say("%s", note)
+	}
+	if len(d.NewPlatforms) > 0 {
+		say("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
+	}
+	if len(builders)+len(d.NewPlatforms) > 0 {
+		b.WriteString("\n")
+	}
+	switch {
+	case d.ChangedBytes == 0:
+		say("No layer has changed.")
+	case d.SentBytes == d.ChangedBytes:
+		say("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
+	default:
+		say("The update sends %s instead of %s, which is a factor of %.1f.", Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
+		say("A site needs about %.1f seconds of one core to rebuild the layers.", max(d.RebuildSeconds, 0.1))
+	}
+	return b.String()
+}
