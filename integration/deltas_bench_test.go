@@ -1,10 +1,13 @@
 package integration
 
 import (
+	"bytes"
+	"compress/gzip"
 	"flag"
 	"fmt"
 	"io"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -177,4 +180,60 @@ func verifyBlobIn(pid int, ref string) error {
 	defer blob.Close()
 	_, err = io.Copy(io.Discard, blob)
 	return err
+}
+
+// BenchmarkDeltaMemory updates a layer of 4 GiB by a delta, and reports the maximum memory of the agents at both ends,
+// which includes their registries.
+func BenchmarkDeltaMemory(b *testing.B) {
+	for b.Loop() {
+		sites := start(b, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: "delta: always\n"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		for version := range 2 {
+			layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) { return hugeLayer(version), nil })
+			if err != nil {
+				b.Fatal(err)
+			}
+			img, err := mutate.AppendLayers(empty.Image, layer)
+			if err != nil {
+				b.Fatal(err)
+			}
+			ref := fmt.Sprintf("bench/model:%d", version)
+			digest := push(b, hq, ref, img)
+			within(b, 20*time.Minute, "delivery", func() error { return head(b, gd, ref, digest) })
+		}
+		if gd.metric(`fanout_delta_layers_total{result="rebuilt"}`) != 1 {
+			b.Fatal("the layer did not come as a delta")
+		}
+		b.ReportMetric(gd.metric(`fanout_transfer_link_bytes_total{reason="delta"}`)/(1<<20), "MiB-delta")
+		b.ReportMetric(float64(hq.peak())/(1<<20), "MiB-maker")
+		b.ReportMetric(float64(gd.peak())/(1<<20), "MiB-receiver")
+	}
+}
+
+// hugeLayer returns a version of a gzip file of 4 GiB. Members of text alternate with random ones, of which each version
+// changes one in 64.
+func hugeLayer(version int) io.ReadCloser {
+	var text bytes.Buffer
+	z := gzip.NewWriter(&text)
+	for i := range 60_000 {
+		fmt.Fprintf(z, "value%x = %d\n", i*i, i/1000*version)
+	}
+	_ = z.Close()
+	r, w := io.Pipe()
+	go func() {
+		z, _ := gzip.NewWriterLevel(w, gzip.NoCompression)
+		var err error
+		for i := 0; i < 512 && err == nil; i++ {
+			seed := [32]byte{byte(i), byte(i >> 8)}
+			if i%64 == 0 {
+				seed[2] = byte(version)
+			}
+			z.Reset(w)
+			_, err = io.CopyN(z, rand.NewChaCha8(seed), 8<<20)
+			_ = z.Close()
+			_, _ = w.Write(text.Bytes())
+		}
+		w.CloseWithError(err)
+	}()
+	return r
 }

@@ -12,11 +12,11 @@ import (
 const (
 	// A sample needs leastSample and sampleTrips round trips, in which a connection reaches its rate, or else ampleSample
 	// bytes.
-	leastSample = 500 * time.Millisecond
-	sampleTrips = 20
+	leastSample = 400 * time.Millisecond
+	sampleTrips = 10
 	ampleSample = 16 << 20
 	// capacityLasts is how long a measured capacity is believed.
-	capacityLasts = 24 * time.Hour
+	capacityLasts = 7 * 24 * time.Hour
 )
 
 // sample is the measurement of one download. The lock of the scheduler guards it.
