@@ -185,6 +185,10 @@ func verifyBlobIn(pid int, ref string) error {
 // BenchmarkDeltaMemory updates a layer of 4 GiB by a delta, and reports the maximum memory of the agents at both ends,
 // which includes their registries.
 func BenchmarkDeltaMemory(b *testing.B) {
+	if strings.HasPrefix(os.TempDir(), "/dev/shm") {
+		b.Skip("this benchmark writes 30 GiB: set TMPDIR to a directory on a disk")
+	}
+	b.Setenv("GOGC", "100") // as in production
 	for b.Loop() {
 		sites := start(b, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: "delta: always\n"})
 		hq, gd := sites["hq-a"], sites["gd-a"]
@@ -216,7 +220,7 @@ func hugeLayer(version int) io.ReadCloser {
 	var text bytes.Buffer
 	z := gzip.NewWriter(&text)
 	for i := range 60_000 {
-		fmt.Fprintf(z, "value%x = %d\n", i*i, i/1000*version)
+		fmt.Fprintf(z, "value%x = %d\n", i*i, i%1000/999*version)
 	}
 	_ = z.Close()
 	r, w := io.Pipe()

@@ -279,7 +279,7 @@ func (s *site) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cmd = exec.Command(cmp.Or(s.binary, filepath.Join(binaries, "fanoutd")), "--config", file, "--log-level", "debug")
-	s.cmd.Env = append(os.Environ(), "GOGC=400") // with many processes and small heaps, garbage collection took a tenth of all processor time
+	s.cmd.Env = append([]string{"GOGC=400"}, os.Environ()...) // with many processes and small heaps, garbage collection took a tenth of all processor time
 	s.cmd.Env = append(s.cmd.Env, s.env...)
 	if s.hurried {
 		s.cmd = hurriedAgent(s.t, file, s.cmd.Env)

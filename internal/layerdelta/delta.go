@@ -35,8 +35,9 @@ const (
 	headerSize = len(magic) + 1 + 8 + 8
 	// maxGrowth bounds how many times larger a tar is than its layer. gzip reaches 1,032.
 	maxGrowth = 1100
-	// splitMemory is the part of Options.Memory that is not for the difference of the tars.
-	splitMemory = 96 << 20
+	// splitMemory is the part of Options.Memory that is not for the difference of the tars. That gets half of the rest,
+	// because the garbage collector lets the heap grow to twice its size.
+	splitMemory = 64 << 20
 	bufferSize  = 256 << 10
 )
 
@@ -127,7 +128,8 @@ func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error)
 		return nil, err
 	}
 	defer target.Close()
-	blob := bufio.NewReaderSize(target, TargetHead)
+	read := &counter{w: io.Discard}
+	blob := bufio.NewReaderSize(io.TeeReader(target, read), TargetHead)
 	head, err := blob.Peek(TargetHead)
 	if err != nil && err != io.EOF {
 		return nil, err
@@ -153,12 +155,15 @@ func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error)
 	})
 	g.Go(func() error {
 		err := cores.Run(func() error {
-			return bindelta.Diff(ctx, base, base.Size(), r, d.diff, o.Memory-splitMemory, o.Workers)
+			return bindelta.Diff(ctx, base, base.Size(), r, d.diff, (o.Memory-splitMemory)/2, o.Workers)
 		})
 		r.CloseWithError(err)
 		return err
 	})
-	if err := g.Wait(); err != nil {
+	if err = g.Wait(); err == nil && tar.n/maxGrowth > read.n {
+		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
+	}
+	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	d.header = append([]byte(magic), m.id)

@@ -30,7 +30,7 @@ func Images(digest string, get func(digest string) ([]byte, error)) (images []Im
 		Digest   string
 		Platform struct{ OS, Architecture, Variant string }
 	}
-	for todo, n := []child{{Digest: digest}}, 0; len(todo) > 0 && n < maxManifests; todo, n = todo[1:], n+1 {
+	for todo, n := []child{{Digest: digest}}, 0; len(todo) > 0 && n < maxManifests; todo = todo[1:] {
 		content, err := get(todo[0].Digest)
 		if err != nil {
 			return nil, err
@@ -44,9 +44,9 @@ func Images(digest string, get func(digest string) ([]byte, error)) (images []Im
 		} else if err := json.Unmarshal(content, &m); err != nil {
 			return nil, fmt.Errorf("manifest %s: %w", todo[0].Digest, err)
 		}
-		m.Platform = ""
+		m.Platform, n = "", n+1
 		if p := todo[0].Platform; p.OS != "" {
-			if m.Platform = p.OS + "/" + p.Architecture; p.Variant != "" {
+			if m.Platform = p.OS + "/" + p.Architecture; p.Variant != "" && p.Variant != "v8" { // arm64 has no other
 				m.Platform += "/" + p.Variant
 			}
 		}
