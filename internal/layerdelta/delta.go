@@ -154,9 +154,7 @@ func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error)
 		return err
 	})
 	g.Go(func() error {
-		err := cores.Run(func() error {
-			return bindelta.Diff(ctx, base, base.Size(), r, d.diff, (o.Memory-splitMemory)/2, o.Workers)
-		})
+		err := bindelta.Diff(ctx, base, base.Size(), r, d.diff, (o.Memory-splitMemory)/2, o.Workers)
 		r.CloseWithError(err)
 		return err
 	})

@@ -229,8 +229,11 @@ func TestApply_Damage(t *testing.T) {
 
 func TestApply_Expansion(t *testing.T) {
 	const size = 100
+	if _, err := Make(t.Context(), &memory{}, opener(zstded(make([]byte, 4<<20))), options()); !errors.Is(err, ErrNoRecipe) {
+		t.Errorf("a delta is made that Apply would refuse: %v", err)
+	}
 	for _, b := range builders {
-		delta, _ := mustMake(t, nil, b.pack(make([]byte, 4<<20)), options())
+		delta, _ := mustMake(t, nil, b.pack(append(make([]byte, 4<<20-20_000), text(1, 20_000)...)), options())
 		for _, tarSize := range []uint64{size, size * maxGrowth, 4 << 20, 1 << 63, 1<<64 - 1} {
 			binary.BigEndian.PutUint64(delta[len(magic)+1:], tarSize)
 			if _, err := apply(t, nil, delta, size); err == nil {

@@ -148,6 +148,7 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, enough 
 var (
 	errRerouted = errors.New("the sources are chosen again")
 	errRecalled = errors.New("the request is sent again")
+	errEnough   = errors.New("no more is requested")
 )
 
 // wish returns what the scheduler must know of a request for some bytes at an offset.
@@ -168,7 +169,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 			client, spreads = d.connect(n), false
 		}
 		seg, ok := d.segs.next(f.link.requestSize(d.wish(0, 0)))
-		if !ok || d.enough != nil && d.enough() {
+		if !ok {
 			d.drained()
 			return nil
 		}
@@ -177,7 +178,10 @@ func (d *download) stream(ctx context.Context, n int) error {
 				return &localError{err}
 			}
 		}
-		if err := d.fetch(ctx, client, seg); err != nil {
+		if err := d.fetch(ctx, client, seg); err == errEnough {
+			d.drained()
+			return nil
+		} else if err != nil {
 			return err
 		}
 	}
@@ -243,6 +247,9 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 		return err
 	}
 	defer r.turn.end()
+	if d.enough != nil && d.enough() {
+		return errEnough
+	}
 	r.end = r.pos + r.turn.size
 	err = d.ask(ctx, r)
 	if errors.Is(context.Cause(ctx), errRecalled) && !errors.As(err, new(*localError)) {

@@ -79,8 +79,9 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 }
 
 // Fetch brings a delta into the spool, and returns a reader that the caller must close. It calls begun when the delta
-// has begun to arrive. It needs no slot, since the blob has one.
-func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func()) (_ *store.Reader, err error) {
+// has begun to arrive, and the delta continues meanwhile. It needs no slot, since the blob has one.
+func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func() error) (
+	_ *store.Reader, err error) {
 	req := r.Request
 	req.Digest, req.Size, req.Delta = digest, size, d
 	before := r.received
@@ -95,8 +96,9 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 	}
 	defer h.Release()
 	h.fl.rebuilds.Store(true)
-	begun()
-	err = h.Wait(ctx)
+	if err = begun(); err == nil {
+		err = h.Wait(ctx)
+	}
 	for _, n := range h.Gave() {
 		r.received += n
 	}

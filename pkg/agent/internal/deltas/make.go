@@ -1,6 +1,8 @@
 package deltas
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -191,7 +193,7 @@ func (s *Site) make(ctx context.Context, n name, base layerdelta.Blob) (*transfe
 	open := func() (io.ReadCloser, error) { return s.Content.OpenBlob(ctx, n.repository, n.Target, 0, n.TargetSize) }
 	delta, err := layerdelta.Make(ctx, tar, open, layerdelta.Options{
 		Libraries: recompress.Set(n.Libraries), Workers: workers(), Scratch: s.scratch.File,
-		Memory: int64(max(s.Config.Limits.DeltaMemory, config.LeastDeltaMemory)),
+		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
 	if err != nil {
 		return nil, err
@@ -218,15 +220,12 @@ func (s *Site) spool(delta *layerdelta.Delta) (string, error) {
 		return "", err
 	}
 	defer in.Close()
-	r, piece := delta.Reader(), make([]byte, store.PieceSize)
-	for off := int64(0); off < delta.Size; off += store.PieceSize {
-		piece = piece[:min(store.PieceSize, delta.Size-off)]
-		if _, err := io.ReadFull(r, piece); err != nil {
-			return "", err
-		}
-		if _, err := in.WriteAt(piece, off); err != nil {
-			return "", err
-		}
+	pieces := bufio.NewWriterSize(io.NewOffsetWriter(in, 0), store.PieceSize)
+	if _, err = pieces.ReadFrom(delta.Reader()); err == nil {
+		err = pieces.Flush()
+	}
+	if err != nil {
+		return "", err
 	}
 	return digest, in.Commit()
 }

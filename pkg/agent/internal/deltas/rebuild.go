@@ -2,7 +2,6 @@ package deltas
 
 import (
 	"context"
-	"errors"
 	"io"
 	"sync"
 	"time"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/layerdelta"
 	"github.com/fanout-io/fanout/internal/recompress"
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -158,9 +156,17 @@ func (a *attempt) job() *job {
 
 // apply fetches the delta, unpacks the base meanwhile, and rebuilds the layer.
 func (a *attempt) apply(ctx context.Context) (result string, err error) {
-	tar, delta, err := a.gather(ctx)
-	if fetchErr := new(fetchError); errors.As(err, &fetchErr) {
-		return "", fetchErr.err
+	var tar layerdelta.File
+	var baseErr error
+	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
+		tar, baseErr = a.unpack(ctx, a.Request.Repository, a.base)
+		return baseErr
+	})
+	if tar != nil {
+		defer tar.Close()
+	}
+	if err != nil && baseErr == nil && !transfer.NoPlace(err) {
+		return "", err // another attempt continues the delta
 	}
 	var saved int64
 	if err == nil {
@@ -170,7 +176,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 			})
 			return err
 		})
-		_, _ = tar.Close(), delta.Close()
+		_ = delta.Close()
 	}
 	switch {
 	case err == nil:
@@ -190,50 +196,4 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	}
 	a.failed[a.Request.Digest] = time.Now()
 	return resultFailed, nil
-}
-
-// fetchError means that the delta has not arrived. Another attempt continues it.
-type fetchError struct{ err error }
-
-func (e *fetchError) Error() string { return e.err.Error() }
-
-// gather returns the tar of the base and the delta. The caller closes both.
-func (a *attempt) gather(ctx context.Context) (tar layerdelta.File, delta *store.Reader, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var baseErr error
-	unpacked := make(chan struct{})
-	wait := func() {}
-	delta, err = a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() {
-		wait = func() { <-unpacked }
-		go func() {
-			defer close(unpacked)
-			var err error
-			if tar, err = a.unpack(ctx, a.Request.Repository, a.base); err != nil && ctx.Err() == nil {
-				baseErr = err
-				cancel()
-			}
-		}()
-	})
-	if err != nil {
-		cancel()
-	}
-	if wait(); tar != nil && delta != nil {
-		return tar, delta, nil
-	}
-	if tar != nil {
-		tar.Close()
-	}
-	if delta != nil {
-		delta.Close()
-	}
-	switch {
-	case baseErr != nil:
-		return nil, nil, baseErr
-	case err == nil:
-		return nil, nil, context.Cause(ctx)
-	case transfer.NoPlace(err):
-		return nil, nil, err
-	}
-	return nil, nil, &fetchError{err}
 }
