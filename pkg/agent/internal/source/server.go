@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -35,25 +36,41 @@ func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error)
 }
 
 // OpenBlob implements transfer.Local.
-func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (io.ReadCloser, error) {
-	ctx, answered := srv.whileAnswering(ctx)
-	defer answered()
-	rc, err := srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
-	if srv.Local.Registry.MayBeHeld(repo, err) {
-		rc, err = srv.Local.Registry.OpenBlob(ctx, registry.HeldRepository, digest, off, length)
-	}
-	return rc, transferError(err)
+func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (rc io.ReadCloser, err error) {
+	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		rc, err = srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
+		return err
+	})
+	return rc, err
 }
 
 // StatBlob implements transfer.Local.
-func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (int64, error) {
+func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int64, err error) {
+	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		size, err = srv.Local.Registry.StatBlob(ctx, repo, digest)
+		return err
+	})
+	return size, err
+}
+
+// wherever calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
+// which it is being promoted.
+func (srv *Server) wherever(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
-	n, err := srv.Local.Registry.StatBlob(ctx, repo, digest)
+	err := read(ctx, repo)
 	if srv.Local.Registry.MayBeHeld(repo, err) {
-		n, err = srv.Local.Registry.StatBlob(ctx, registry.HeldRepository, digest)
+		err = read(ctx, registry.HeldRepository)
 	}
-	return n, transferError(err)
+	if err = transferError(err); errors.Is(err, transfer.ErrNotFound) {
+		store := srv.Local.Store
+		others, _ := store.BlobRepositories(digest) // by their names in the registry
+		i := slices.IndexFunc(others, func(other string) bool { return other != repo && store.Name(other) == other })
+		if i >= 0 && read(ctx, others[i]) == nil {
+			return nil
+		}
+	}
+	return err
 }
 
 // whileAnswering returns a context for a question to this site's registry that another site waits for: see
