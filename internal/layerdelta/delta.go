@@ -7,6 +7,7 @@
 //	1 byte          the method: 0 is not compressed, 1 is reflate, 2 is recompress
 //	8 bytes         the size of the new tar, big-endian
 //	8 bytes         the size of the recipe
+//	32 bytes        the SHA-256 of the text of the target's digest, so that a purge finds the delta
 //	the recipe, and then the difference of the tars up to the end
 //
 // A delta is untrusted. Apply bounds what it reads and writes, but only the digest of the result shows that it is right.
@@ -16,10 +17,12 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
@@ -32,7 +35,7 @@ import (
 
 const (
 	magic      = "fdelta\x01"
-	headerSize = len(magic) + 1 + 8 + 8
+	headerSize = len(magic) + 1 + 8 + 8 + sha256.Size
 	// maxGrowth bounds how many times larger a tar is than its layer. gzip reaches 1,032.
 	maxGrowth = 1100
 	// splitMemory is the part of Options.Memory that is not for the difference of the tars. That gets half of the rest,
@@ -53,6 +56,7 @@ type File interface {
 
 // Options are the means for making a delta.
 type Options struct {
+	Target    string         // the digest of the target
 	Libraries recompress.Set // that the receiver has
 	Workers   int
 	Memory    int64 // at least 128 MiB
@@ -167,6 +171,8 @@ func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error)
 	d.header = append([]byte(magic), m.id)
 	d.header = binary.BigEndian.AppendUint64(d.header, uint64(tar.n))
 	d.header = binary.BigEndian.AppendUint64(d.header, uint64(d.recipe.Size()))
+	label := sha256.Sum256([]byte(o.Target))
+	d.header = append(d.header, label[:]...)
 	d.Estimate = m.estimate(tar.n, d.recipe.Size(), int64(headerSize)+d.diff.Size())
 	return d, nil
 }
@@ -180,6 +186,15 @@ func (c *counter) Write(p []byte) (int, error) {
 	n, err := c.w.Write(p)
 	c.n += int64(n)
 	return n, err
+}
+
+// LeadsTo reports whether some content is a delta to one of some blobs.
+func LeadsTo(content io.ReaderAt, digests []string) bool {
+	var header [headerSize]byte
+	_, _ = content.ReadAt(header[:], 0)
+	return string(header[:len(magic)]) == magic && slices.ContainsFunc(digests, func(digest string) bool {
+		return sha256.Sum256([]byte(digest)) == [sha256.Size]byte(header[headerSize-sha256.Size:])
+	})
 }
 
 // Apply writes the target of a delta, which has size bytes. base is the tar of the base.

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,10 +20,12 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
@@ -168,6 +171,75 @@ func testDeltaUnlikeStart(t *testing.T) {
 	gd.shows("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append(registrytest.Bytes(2, mib), old...))))
 	if n := down.Bytes() - before; n > 3*mib/2 {
 		t.Errorf("the link carried %d bytes", n)
+	}
+}
+
+// TestDelta_ParentAway: a city gets a layer that only the spool of its province has, while headquarters is away.
+func TestDelta_ParentAway(t *testing.T) { outside(t, testDeltaParentAway) }
+
+func testDeltaParentAway(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: witness},
+		spec{name: "fs", group: "hq/gd/fs", extra: "delta: never\n"}, spec{name: "sz", group: "hq/gd/sz", extra: "delta: always\n"})
+	hq, sz := sites["hq"], sites["sz"]
+	sz.shows("app/web:1", hq.push("app/web:1", appImage(1)))
+	time.Sleep(time.Second)
+	sz.kill()
+	digest := hq.push("app/web:2", appImage(2))
+	sites["fs"].shows("app/web:2", digest)
+	hq.kill()
+	sz.start()
+	sz.shows("app/web:2", digest)
+}
+
+// TestDelta_PinsAndPurge: a pinned image is a base, and a purge removes the deltas to its layers from the spools.
+func TestDelta_PinsAndPurge(t *testing.T) { outside(t, testDeltaPinsAndPurge) }
+
+func testDeltaPinsAndPurge(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "delta: always\n"})
+	hq, gd := sites["hq"], sites["gd"]
+	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web@" + hq.pushByDigest("app/web", appImage(1))})
+	must(t, err)
+	time.Sleep(5 * time.Second)
+	gd.shows("app/web:2", hq.push("app/web:2", appImage(2)))
+	time.Sleep(time.Second)
+	spooled := func() int {
+		files, _ := filepath.Glob(filepath.Join(hq.dir, "data/store/spool/blobs/*"))
+		return len(files)
+	}
+	if sum(layersRebuilt, gd) != 1 || spooled() != 1 {
+		t.Fatalf("%v layers were rebuilt, and headquarters has %d blobs in its spool", sum(layersRebuilt, gd), spooled())
+	}
+	hq.purge("app/web:2")
+	if time.Sleep(10 * time.Second); spooled() != 0 {
+		t.Error("the delta is still in the spool")
+	}
+}
+
+// TestDelta_SlowEnds: with "auto", a layer does not wait long for a delta that is late at either end.
+func TestDelta_SlowEnds(t *testing.T) {
+	for _, slow := range []string{"hq", "gd"} {
+		t.Run(slow, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", fake: true})
+				hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, mib)
+				hq.thin("hq", "hq/gd")
+				publish := func(ref string, layer []byte) {
+					digest := hq.push(ref, registrytest.NewImage(1, layer))
+					_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref})
+					must(t, err)
+					gd.shows(ref, digest)
+					time.Sleep(time.Second)
+				}
+				publish("app/web:1", old)
+				sites[slow].faulty.AddFault(harbortest.Fault{Hang: true, Match: func(r *http.Request) bool {
+					return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, registry.DigestOf(old))
+				}})
+				began := time.Now()
+				if publish("app/web:2", append([]byte("new"), old...)); time.Since(began) > 13*time.Second {
+					t.Errorf("a layer that needs 8 s on the link took %s", time.Since(began))
+				}
+			})
+		})
 	}
 }
 

@@ -65,7 +65,10 @@ func (s *Site) bases(ctx context.Context, req transfer.Request) (found []layerde
 // held returns the other images that this site has of a repository: those of the same tag, and then the newest first.
 func (s *Site) held(req transfer.Request) (roots []string) {
 	snap := s.Content.Desired.Catalog()
-	records := slices.SortedFunc(snap.Releases(req.Repository), catalog.CompareAge)
+	records := slices.DeleteFunc(slices.Collect(snap.Repository(req.Repository)), func(rec *catalogv1.Record) bool {
+		return catalog.Tombstone(rec) || catalog.SignedDigest(rec.GetTag()) != ""
+	})
+	slices.SortFunc(records, catalog.CompareAge)
 	if own, ok := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag}); ok {
 		records = append([]*catalogv1.Record{own}, records...)
 	}

@@ -47,8 +47,9 @@ func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
 	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, placeOf(queue, j), j) })
 	defer l.change(j, func(queue []*job) []*job {
-		if err == nil && j.cost > 200*time.Millisecond {
-			l.slowness = (l.pace() + min(max(time.Since(j.began).Seconds()/j.cost.Seconds(), 0.1), 4*l.pace())) / 2
+		took := time.Since(j.began).Seconds() / j.cost.Seconds()
+		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.pace()) {
+			l.slowness = (l.pace() + min(max(took, 0.1), 8*l.pace())) / 2
 		}
 		return slices.DeleteFunc(queue, func(other *job) bool { return other == j })
 	})

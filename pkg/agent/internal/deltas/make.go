@@ -192,7 +192,7 @@ func (s *Site) make(ctx context.Context, n name, base layerdelta.Blob) (*transfe
 	defer tar.Close()
 	open := func() (io.ReadCloser, error) { return s.Content.OpenBlob(ctx, n.repository, n.Target, 0, n.TargetSize) }
 	delta, err := layerdelta.Make(ctx, tar, open, layerdelta.Options{
-		Libraries: recompress.Set(n.Libraries), Workers: workers(), Scratch: s.scratch.File,
+		Target: n.Target, Libraries: recompress.Set(n.Libraries), Workers: workers(), Scratch: s.scratch.File,
 		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
 	if err != nil {

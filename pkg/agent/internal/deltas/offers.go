@@ -2,18 +2,16 @@ package deltas
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/layerdelta"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -49,34 +47,20 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if answer := s.known(n); answer != nil && s.isSpooled(answer) {
 		return answer, nil
 	}
-	size, hasTarget := s.sizeHere(ctx, n.repository, n.Target)
-	if !hasTarget {
-		size, hasTarget = s.sizeStaged(ctx, n)
-	}
-	if hasTarget && size == n.TargetSize {
-		if size, hasBase := s.sizeHere(ctx, n.repository, n.Base); hasBase && size > 0 {
+	if size, hasBase := s.sizeHere(ctx, n.repository, n.Base); hasBase && size > 0 {
+		if has, err := s.Content.StatBlob(ctx, n.repository, n.Target); err == nil && has == n.TargetSize {
 			return s.offerOwn(ctx, n, layerdelta.Blob{Digest: n.Base, Size: size}, req)
+		} else if s.Config.Headquarters() { // another member may have it, or this one in a moment
+			return nil, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, n.Target)
 		}
 	}
 	answer, err := s.forward(ctx, req)
-	if err != nil && hasTarget { // the caller need not wait for the sites above
-		return nil, fmt.Errorf("%w: %s lacks the base, and: %v", transfer.ErrNotFound, s.Config.Site, err)
-	}
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.remember(n, &offer{answer: answer})
 	}
 	return answer, err
-}
-
-// sizeStaged is sizeHere for a target that is held privately until its wave.
-func (s *Site) sizeStaged(ctx context.Context, n name) (int64, bool) {
-	if has, _ := s.Content.Local.Store.HasBlob(registry.HeldRepository, n.Target); !has {
-		return 0, false
-	}
-	size, err := s.Content.StatBlob(ctx, n.repository, n.Target)
-	return size, err == nil
 }
 
 // Confirm implements transfer.Deltas.
@@ -144,7 +128,7 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 		answer, err := s.askSource(ctx, src, req)
 		if err == nil {
 			return answer, nil
-		} else if !isAway(src, err) {
+		} else if !errors.Is(err, transfer.ErrUnavailable) {
 			return nil, fmt.Errorf("%w: %s: %v", transfer.ErrNotFound, src.Site, err)
 		}
 		all.Sources, all.Errs = append(all.Sources, src), append(all.Errs, err)
@@ -175,14 +159,4 @@ func (s *Site) askSource(
 			answer.GetSize())
 	}
 	return answer, nil
-}
-
-// isAway reports whether an error would meet the whole blob, too: a link is stopped, or a site on the way is silent.
-// After any other error, the whole blob is requested.
-func isAway(src transfer.Source, err error) bool {
-	if _, stopped := transfer.StopOf(err); stopped {
-		return true
-	}
-	all := &transfer.SourcesError{Sources: []transfer.Source{src}, Errs: []error{err}}
-	return len(transfer.SilentSites(all)) > 0 && status.Code(err) != codes.DeadlineExceeded
 }

@@ -1,15 +1,17 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"io"
-	"sync"
 	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/layerdelta"
 	"github.com/fanout-io/fanout/internal/recompress"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -20,6 +22,8 @@ const (
 	// fastLink bytes per second. No processor rebuilds layers that fast.
 	shortTransfer = 150 * time.Millisecond
 	fastLink      = 25 << 20
+	// leastSlack is how much later than planned any step may end.
+	leastSlack = 500 * time.Millisecond
 	// failureLasts is how long a layer travels whole after a delta did not give it.
 	failureLasts = 24 * time.Hour
 )
@@ -63,13 +67,8 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 			return resultNoGain, nil
 		}
 	}
-	if err := a.choose(ctx, bases); err != nil {
+	if err := a.negotiate(ctx, bases); err != nil {
 		return "", err
-	}
-	for a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
-		if a.offer, err = a.await(ctx); err != nil {
-			return "", err
-		}
 	}
 	switch own, _ := a.Left(); {
 	case a.offer == nil && own > 0:
@@ -81,60 +80,20 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	return a.apply(ctx)
 }
 
-func (a *attempt) onLink(bytes int64) time.Duration { return seconds(float64(bytes) / float64(a.rate)) }
+func (a *attempt) onLink(bytes int64) time.Duration {
+	return seconds(float64(bytes) / float64(max(a.rate, 1)))
+}
 
-// choose sets the first base, or one with a clearly smaller offer. It asks about further bases only while that can gain much.
-func (a *attempt) choose(ctx context.Context, bases []layerdelta.Blob) error {
-	began := time.Now()
-	for _, base := range bases {
-		offer, err := a.ask(ctx, base, false)
-		if err != nil {
-			return err
-		}
-		if offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4) {
-			a.base, a.offer = base, offer
-		}
-		if a.offer != nil && a.offer.GetSize() < a.Request.Size/2 ||
-			a.rate > 0 && time.Since(began) > a.onLink(a.Request.Size)/25 {
-			break
-		}
-	}
-	return nil
+// slack is how much later than planned a step may end.
+func (a *attempt) slack() time.Duration {
+	own, others := a.Left()
+	return leastSlack + a.onLink(own/10+others)
 }
 
 func (a *attempt) delta(base layerdelta.Blob) transfer.Delta {
 	return transfer.Delta{
 		Base: base.Digest, Target: a.Request.Digest, TargetSize: a.Request.Size, Libraries: uint64(recompress.Available()),
 	}
-}
-
-// ask returns the offer of the source, or nil if that has answered without one.
-func (a *attempt) ask(ctx context.Context, base layerdelta.Blob, makeIt bool) (*transferv1.OfferDeltaResponse, error) {
-	offer, err := a.askSource(ctx, a.Source, &transferv1.OfferDeltaRequest{
-		Purpose: a.Request.Purpose(), Delta: a.delta(base).Message(), Make: makeIt, Priority: a.Priority(),
-	})
-	if err != nil && !isAway(a.Source, err) && ctx.Err() == nil {
-		return nil, nil
-	}
-	return offer, err
-}
-
-// await has the delta made, and returns the next offer. An estimate knows only the start of the layer. If it promises
-// no gain, the layer is requested meanwhile, so that no time is lost.
-func (a *attempt) await(ctx context.Context) (offer *transferv1.OfferDeltaResponse, err error) {
-	if a.rate == 0 || a.pays(a.offer.GetSize()) {
-		return a.ask(ctx, a.base, true)
-	}
-	asking, stop := context.WithCancel(ctx)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		defer stop()
-		offer, _ = a.ask(asking, a.base, true)
-	})
-	err = a.Download(ctx, func() bool { return asking.Err() != nil })
-	stop()
-	wg.Wait()
-	return offer, err
 }
 
 // pays reports whether the offered delta is better than the rest of the layer, if it has some size.
@@ -159,7 +118,10 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
 	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
-		tar, baseErr = a.unpack(ctx, a.Request.Repository, a.base)
+		baseErr = a.inTime(ctx, a.onLink(a.offer.GetSize())+a.job().cost/2, func(ctx context.Context) (err error) {
+			tar, err = a.unpack(ctx, a.Request.Repository, a.base)
+			return err
+		})
 		return baseErr
 	})
 	if tar != nil {
@@ -169,12 +131,14 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return "", err // another attempt continues the delta
 	}
 	var saved int64
-	if err == nil {
-		err = a.lanes.run(ctx, a.job(), func() (err error) {
-			saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
-				return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w, workers())
+	if j := a.job(); err == nil {
+		err = a.inTime(ctx, a.lanes.until(j), func(ctx context.Context) error {
+			return a.lanes.run(ctx, j, func() (err error) {
+				saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
+					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w, workers())
+				})
+				return err
 			})
-			return err
 		})
 		_ = delta.Close()
 	}
@@ -186,6 +150,8 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return resultRebuilt, nil
 	case ctx.Err() != nil:
 		return "", context.Cause(ctx)
+	case errors.Is(err, errBehind):
+		return resultNoGain, nil
 	}
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
@@ -196,4 +162,26 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	}
 	a.failed[a.Request.Digest] = time.Now()
 	return resultFailed, nil
+}
+
+var errBehind = errors.New("the link is faster than the processor")
+
+// inTime calls step. With "auto", it ends the step when that has fallen behind the link by more than the time that was
+// planned for it. What it has rebuilt is kept.
+func (a *attempt) inTime(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	began := time.Now()
+	before, _ := a.Left()
+	go func() {
+		for a.rate > 0 && work.Sleep(ctx, leastSlack/2) {
+			if left, _ := a.Left(); time.Since(began)-a.onLink(before-left) > planned+a.slack() {
+				cancel(errBehind)
+			}
+		}
+	}()
+	if err := step(ctx); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
 }

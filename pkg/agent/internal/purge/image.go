@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/layerdelta"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -199,7 +200,7 @@ func (i *image) dropCached(needed *content) error {
 		}
 	}
 	var errs []error
-	for _, digest := range needed.without(blobs) {
+	for _, digest := range i.withDeltas(needed.without(blobs)) {
 		if err := spool.Remove(digest, nil); errors.Is(err, store.ErrBusy) {
 			errs = append(errs, errBusy)
 		} else {
@@ -207,6 +208,22 @@ func (i *image) dropCached(needed *content) error {
 		}
 	}
 	return errors.Join(append(errs, i.Store.RemoveManifests(needed.without(i.note.Manifests)...))...)
+}
+
+// withDeltas adds the deltas in the spool that lead to some blobs, unless an earlier pass has removed them.
+func (i *image) withDeltas(blobs []string) (all []string) {
+	if i.note.Removed || len(blobs) == 0 {
+		return blobs
+	}
+	for _, b := range i.Store.Spool().List() {
+		if r, err := i.Store.Spool().Open(b.Digest); err == nil {
+			if layerdelta.LeadsTo(r, blobs) {
+				all = append(all, b.Digest)
+			}
+			r.Close()
+		}
+	}
+	return append(all, blobs...)
 }
 
 // deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them.
