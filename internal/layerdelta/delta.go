@@ -104,6 +104,7 @@ type Delta struct {
 
 	header       []byte
 	recipe, diff File
+	doubtful     bool // a library needs many corrections
 }
 
 // Reader returns a new reader of the whole delta.
@@ -119,11 +120,20 @@ func whole(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()
 // Make returns the delta from the tar of a base to a target blob, which it may open twice.
 func Make(ctx context.Context, base File, open func() (io.ReadCloser, error), o Options) (*Delta, error) {
 	d, err := makeWith(ctx, base, open, o)
-	if errors.Is(err, recompress.ErrDiffers) { // the library fits only the start
-		o.Libraries = 0
-		d, err = makeWith(ctx, base, open, o)
+	if !errors.Is(err, recompress.ErrDiffers) && (err != nil || !d.doubtful) {
+		return d, err
 	}
-	return d, err
+	o.Libraries = 0 // the library fits only the start
+	other, err := makeWith(ctx, base, open, o)
+	switch {
+	case d == nil:
+		return other, err
+	case err != nil:
+		return d, nil
+	case other.Size < d.Size:
+		d, other = other, d
+	}
+	return d, other.Close()
 }
 
 func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error), o Options) (_ *Delta, err error) {
@@ -168,6 +178,7 @@ func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error)
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
+	d.doubtful = m.id == methodLibrary && d.recipe.Size() > 1000+read.n/100
 	d.header = append([]byte(magic), m.id)
 	d.header = binary.BigEndian.AppendUint64(d.header, uint64(tar.n))
 	d.header = binary.BigEndian.AppendUint64(d.header, uint64(d.recipe.Size()))

@@ -227,6 +227,16 @@ func TestApply_Damage(t *testing.T) {
 	}
 }
 
+// Stored blocks at the start fit a library that did not write the rest.
+func TestMake_StoredStart(t *testing.T) {
+	noise := make([]byte, 2<<20)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
+	blob := gzipped([]int{gzip.NoCompression, gzip.DefaultCompression}, noise, text(1, 300_000))
+	if _, e := mustMake(t, nil, blob, options()); e.Recipe > 2000 {
+		t.Errorf("%+v", e)
+	}
+}
+
 func TestApply_Expansion(t *testing.T) {
 	const size = 100
 	if _, err := Make(t.Context(), &memory{}, opener(zstded(make([]byte, 4<<20))), options()); !errors.Is(err, ErrNoRecipe) {
