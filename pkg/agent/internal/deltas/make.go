@@ -46,7 +46,7 @@ type making struct {
 func (s *Site) offerOwn(
 	ctx context.Context, n name, base layerdelta.Blob, req *transferv1.OfferDeltaRequest,
 ) (*transferv1.OfferDeltaResponse, error) {
-	o := s.begin(n, base)
+	o := s.begin(n, base, req.GetPurpose().GetRoot())
 	m := o.making
 	until, poll := m.guessed, time.NewTimer(longPoll)
 	defer poll.Stop()
@@ -84,7 +84,7 @@ func (s *Site) offerOwn(
 }
 
 // begin returns the offer of a delta that is being made here or was refused lately, and otherwise starts to make it.
-func (s *Site) begin(n name, base layerdelta.Blob) *offer {
+func (s *Site) begin(n name, base layerdelta.Blob, root string) *offer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o := s.offers[n]; o != nil && o.making != nil {
@@ -110,6 +110,10 @@ func (s *Site) begin(n name, base layerdelta.Blob) *offer {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
+		if err == nil && s.Content.Desired.Catalog().Purged(n.repository, root) { // the purge may have looked before
+			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
+			answer, err = nil, errUnwanted
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		m.idle.Stop()
