@@ -76,6 +76,15 @@ sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
 	$(GO) test -run '^TestSim$$' -count 1 -timeout 0 -v -artifacts ./internal/sim -sim.seed=$(SEED) -sim.duration=$(DURATION) $(SIMFLAGS)
 
+CITIES ?= 10
+SCENARIOS ?= steady burst release backlog failover
+.PHONY: sim-scale
+sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover"
+	@for scenario in $(SCENARIOS); do \
+		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/sim \
+			-sim.stall=10m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \
+	done
+
 .PHONY: mutants
 mutants: ## break each guarantee on purpose, and see that the test named for it fails
 	$(GO) run ./internal/mutants
