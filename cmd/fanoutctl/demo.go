@@ -48,7 +48,7 @@ func (a *app) showUntilSynced(ctx context.Context, server, ref string, sites int
 	draw := func(r *adminv1.TreeResponse) error {
 		doc := view.TreeOf(r)
 		if a.out.Terminal {
-			return frame.Draw(textOf(doc, a.out))
+			return frame.Draw(a.textOf(doc, a.out))
 		}
 		line := doc.Summary()
 		if line == last {

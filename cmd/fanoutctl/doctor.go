@@ -19,6 +19,9 @@ func (a *app) doctorCommand() *cobra.Command {
 clocks, certificates, free disk space, parents, and permissions at the registry. Permissions are
 tested in the repository fanout/doctor. Each problem is shown with its fix.
 
+On a terminal, failed checks come first, and checks that are ok are only counted; --all lists them.
+Piped output, JSON and YAML are always complete.
+
 Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Example: `  fanoutctl doctor
   fanoutctl doctor -o json | jq '.sites[] | {site, checks: [.checks[] | select(.state != "ok")]}'`,
@@ -45,5 +48,6 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		},
 	}
 	cmd.Flags().BoolVar(&req.Here, "here", false, "check only this agent, not the other members of its group")
+	a.foldFlag(cmd, "show the checks that are ok too")
 	return cmd
 }

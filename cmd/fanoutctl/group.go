@@ -61,7 +61,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 			if err != nil {
 				return err
 			}
-			if _, err := fmt.Fprint(a.stderr, textOf(would, a.err)); err != nil {
+			if _, err := fmt.Fprint(a.stderr, a.textOf(would, a.err)); err != nil {
 				return err
 			}
 			if err := a.confirm(ctx, "Remove these groups?", "nothing was removed"); err != nil {

@@ -51,6 +51,9 @@ transferred and how long that takes, what the sites have now, and which sites ar
 terminal it then asks for confirmation; in a script, use --yes. The rollout uses exactly the
 digests that were shown, even if someone pushes to the tag in the meantime.
 
+On a terminal, a preview of more than 30 sites starts with those that are not ready, and counts
+the others. With --all, the preview lists every ref, group and site.
+
 With --wait, the command watches the rollout like "fanoutctl rollout watch". docs/rollouts.md
 describes plans. If TRACEPARENT is set, for example by a CI pipeline, the promotion is recorded as
 part of that trace.
@@ -89,6 +92,7 @@ groups that were offline, skipped or failed; 5 timed out (--timeout), and the ro
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
 	despiteRollback(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
+	a.foldFlag(cmd, "list every ref, group and site in the preview")
 	f.BoolVar(&p.schema, "schema", false, "print the JSON Schema of plans")
 	a.completeFlag(cmd, "to", a.completeRepositories)
 	a.completeFlag(cmd, "plan", a.completePlanOrFile)
@@ -201,7 +205,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			case table:
 				err = a.print(doc)
 			default: // stdout is for the document of the started rollout
-				_, err = io.WriteString(a.stderr, textOf(doc, a.err))
+				_, err = io.WriteString(a.stderr, a.textOf(doc, a.err))
 			}
 			if err != nil {
 				return err

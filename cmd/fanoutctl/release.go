@@ -81,6 +81,7 @@ rollout continues.`,
 	f.BoolVar(&p.req.Again, "again", false, againHelp)
 	despiteRollback(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
+	a.foldFlag(cmd, "list every ref, group and site in the preview")
 	a.othersFlag(cmd, p.req)
 	return cmd
 }

@@ -35,6 +35,7 @@ type app struct {
 	started bool           // the command line was valid
 	command *cobra.Command // the running command
 	printed bool           // a document was printed
+	folds   bool           // the running command folds what is healthy
 }
 
 type globalFlags struct {
@@ -42,6 +43,7 @@ type globalFlags struct {
 	context string
 	output  string
 	timeout time.Duration
+	all     bool // only commands that call foldFlag have it
 	tls     userconf.TLS
 }
 
@@ -341,9 +343,17 @@ func styleOf(c screen.Caps) view.Style {
 }
 
 // textOf returns the text of a document as it fits on an output.
-func textOf(doc texter, c screen.Caps) string {
+func (a *app) textOf(doc texter, c screen.Caps) string {
 	s := styleOf(c)
+	s.All = a.flags.all
+	s.Fold = c.Terminal && !s.All && a.folds
 	return view.Fit(doc.Text(s), s.Width)
+}
+
+// foldFlag lets a command fold what is healthy on a terminal, and adds the flag that shows everything.
+func (a *app) foldFlag(cmd *cobra.Command, help string) {
+	cmd.PreRun = func(*cobra.Command, []string) { a.folds = true }
+	cmd.Flags().BoolVar(&a.flags.all, "all", false, help)
 }
 
 // texter is a document with a text form.
@@ -363,7 +373,7 @@ func (a *app) emit(doc texter, indent bool) error {
 	case "yaml":
 		return view.YAML(a.stdout, doc)
 	}
-	text := textOf(doc, a.out)
+	text := a.textOf(doc, a.out)
 	if a.printed && indent {
 		text = "\n" + text
 	}
@@ -394,7 +404,7 @@ func (p *display) show(doc texter) error {
 		}
 		return p.a.printLine(doc)
 	}
-	p.last = textOf(doc, p.a.out)
+	p.last = p.a.textOf(doc, p.a.out)
 	return p.frame.Draw(p.last)
 }
 

@@ -153,7 +153,7 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, s steer, id st
 	if s.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
 		return nil // the agent says why it is too late
 	}
-	fmt.Fprint(a.stderr, textOf(doc, a.err))
+	fmt.Fprint(a.stderr, a.textOf(doc, a.err))
 	question := fmt.Sprintf(s.question(doc), id)
 	if s.verb == catalog.SteerRollback {
 		question += staying(doc)

@@ -17,7 +17,7 @@ import (
 )
 
 func (a *app) treeCommand() *cobra.Command {
-	var watch, all bool
+	var watch bool
 	var shown view.Picture
 	cmd := &cobra.Command{
 		Use:   "tree [GROUP]",
@@ -33,9 +33,9 @@ within 14 days and disks with less than 256 MiB free; --wide always shows certif
 
 In a large tree, --depth limits the number of levels, and --unhealthy shows only what needs
 attention. Sites that are syncing, or behind for less than a minute, count as healthy; sites with
-a warning don't. Hidden subtrees are summarized in one line. On a terminal, healthy subtrees are
-hidden if there are more than 60 groups; --all shows them. JSON and YAML output is always
-complete.
+a warning don't. Hidden subtrees are summarized in one line. On a terminal, a table of more than
+30 rows shows the groups with a problem first, each below its parents, and hides healthy subtrees;
+--all shows them. JSON and YAML output is always complete.
 
 With --watch, a terminal shows the current table; otherwise the command prints a new table or
 document for each change. It continues when the agent restarts and ends with Ctrl-C, or with exit
@@ -67,7 +67,6 @@ this agent knows itself, and the exit code is 1.`,
 						fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
 							"connect to an agent of %[2]s.\n", screen.Clean(top[0].Group), screen.Clean(req.GetGroup()))
 					}
-					shown.Fold = a.out.Terminal && !all && len(shown.Groups) > foldFrom
 					return errors.Join(show(shown), partly(watch, r.GetNoRoot()))
 				})
 			})
@@ -78,7 +77,7 @@ this agent knows itself, and the exit code is 1.`,
 	f.IntVar(&shown.Depth, "depth", 0, "number of levels to show; 0 means all")
 	f.BoolVar(&shown.Unhealthy, "unhealthy", false, "show only what needs attention")
 	f.BoolVar(&shown.Wide, "wide", false, "also show registries, disks, certificates and versions")
-	f.BoolVar(&all, "all", false, "show healthy subtrees in a large tree too")
+	a.foldFlag(cmd, "show healthy subtrees in a large tree too")
 	return cmd
 }
 
@@ -91,9 +90,6 @@ func partly(watch bool, noRoot string) error {
 	return client.Partial(noRoot)
 }
 
-// foldFrom is the number of groups above which a terminal hides healthy subtrees.
-const foldFrom = 60
-
 func (a *app) whereCommand() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
@@ -102,6 +98,9 @@ func (a *app) whereCommand() *cobra.Command {
 		Long: `Show the state of REF (REPOSITORY:TAG) at each site: the digest that the site has, the digest that
 it should have, the bytes left to fetch, and why it is not delivered. Sites are asked what their
 registries have now; a line below the table names those that did not answer.
+
+On a terminal, a table of more than 30 sites shows the sites with a problem first, and only counts
+the healthy ones; --all lists them. Piped output, JSON and YAML are always complete.
 
 Without a tag, show the tags of the repository, newest first, and at how many sites each is.
 
@@ -140,6 +139,7 @@ code is 1.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
+	a.foldFlag(cmd, "show healthy sites in a long table too")
 	return cmd
 }
 

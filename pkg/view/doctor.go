@@ -78,15 +78,46 @@ func checkColor(state string) string {
 	return dim
 }
 
+// siteCheck is a check with the name of its site.
+type siteCheck struct {
+	Check
+	site string
+}
+
+func (c Check) concern() concern {
+	switch c.State {
+	case CheckFail:
+		return concernFailed
+	case CheckWarn:
+		return concernWarning
+	case CheckOK:
+		return concernNone
+	}
+	return concernUnknown
+}
+
 // Text returns one line for each check, and then what to do.
 func (d *Doctor) Text(s Style) string {
-	var rows [][]cell
-	var todo todos
+	var checks, passed []siteCheck
 	for _, x := range d.Sites {
 		for _, c := range x.Checks {
-			rows = append(rows, []cell{plain(x.Site), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
-			todo.add(x.Site+", "+c.Name, c.Mend)
+			checks = append(checks, siteCheck{c, x.Site})
 		}
 	}
-	return table(s, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + todo.text(s, 0)
+	if s.Fold {
+		checks, passed = triage(checks, siteCheck.concern)
+	}
+	var rows [][]cell
+	var todo todos
+	for _, c := range checks {
+		rows = append(rows, []cell{plain(c.site), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
+	}
+	for _, c := range slices.Concat(checks, passed) {
+		todo.add(c.site+", "+c.Name, c.Mend)
+	}
+	text := foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), len(rows) > 0)
+	if len(rows) == 0 && len(passed) > 0 {
+		return "Checked " + Plural(len(d.Sites), "site") + ": " + text + todo.text(s, 0)
+	}
+	return table(s, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + text + todo.text(s, 0)
 }

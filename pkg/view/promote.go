@@ -12,8 +12,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// allOfPromotion are the options that show everything about a promotion.
-const allOfPromotion = "--dry-run -o json"
+// allOfPromotion returns the options that show everything about a promotion.
+func allOfPromotion(s Style) string {
+	if s.Fold {
+		return "--all"
+	}
+	return "--dry-run -o json"
+}
 
 // Promotion is the document of `promote`: the rollout that was started, or would be started.
 type Promotion struct {
@@ -66,6 +71,13 @@ func (p PreflightSite) ready() bool {
 	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.bad)
 }
 
+func (p PreflightSite) concern() concern {
+	if p.ready() {
+		return concernNone
+	}
+	return concernWarning
+}
+
 // bad reports whether the check found a problem. A check that could not run is not bad.
 func (c Check) bad() bool { return c.State == CheckWarn || c.State == CheckFail }
 
@@ -97,11 +109,22 @@ func PromotionOf(r *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) 
 
 // Text returns the state of a started rollout, or for a dry run, what the rollout would do.
 func (p Promotion) Text(s Style) string {
-	text := ""
-	if p.DryRun {
-		text = p.refsText(s) + "\n" + p.planText(s) + p.sitesText(s)
-	} else {
-		text = p.Rollout.Text(s)
+	if !p.DryRun {
+		return p.Rollout.Text(s) + warningsText(s, p.Warnings)
+	}
+	text := p.refsText(s) + "\n" + p.planText(s) + p.sitesText(s)
+	unready, ready := triage(p.Preflight, PreflightSite.concern)
+	problems := p.preflightText(s, "Not ready", unready)
+	switch {
+	case s.All:
+		text += problems + p.preflightText(s, "Ready", ready)
+	case s.folds(len(p.Preflight)):
+		if len(unready) > 0 { // the table may have left the screen when the user is asked to confirm
+			text = problems[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
+		}
+		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false)
+	default:
+		text += problems
 	}
 	return text + warningsText(s, p.Warnings)
 }
@@ -109,12 +132,12 @@ func (p Promotion) Text(s Style) string {
 // refsText lists the refs, or the first ones of many: the table of versions describes what happens to them.
 func (p Promotion) refsText(s Style) string {
 	n := len(p.Refs) + len(p.Unchanged)
-	if n <= foldRefsAbove || len(p.Versions) == 0 {
+	if s.All || n <= foldRefsAbove || len(p.Versions) == 0 {
 		return refsText(s, p.Refs, p.Unchanged)
 	}
 	refs := p.Refs[:min(len(p.Refs), fewRefs)]
 	unchanged := p.Unchanged[:min(len(p.Unchanged), fewRefs-len(refs))]
-	return refsText(s, refs, unchanged) + fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, allOfPromotion)
+	return refsText(s, refs, unchanged) + fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, allOfPromotion(s))
 }
 
 // planText lists the waves with their groups, settings, and the amount of data to transfer.
@@ -155,7 +178,11 @@ func (p Promotion) planText(s Style) string {
 		for _, g := range w.Groups {
 			names = append(names, g.Group)
 		}
-		notes = append(notes, wrap(some(names, 4), 2, textWidth)+wrap(w.rules(p.timezone, p.AsOf), 2, textWidth))
+		most := 4
+		if s.All {
+			most = len(names)
+		}
+		notes = append(notes, wrap(some(names, most), 2, textWidth)+wrap(w.rules(p.timezone, p.AsOf), 2, textWidth))
 	}
 	return interleave(table(s.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
 }
@@ -213,7 +240,7 @@ func (g RolloutGate) short() string {
 	return "approval"
 }
 
-// sitesText returns the current digests, and lists the sites that are not ready.
+// sitesText returns the current digests, and says so if all sites passed their checks.
 func (p Promotion) sitesText(s Style) string {
 	if len(p.Preflight) == 0 {
 		return ""
@@ -222,23 +249,29 @@ func (p Promotion) sitesText(s Style) string {
 	b.WriteString("\n")
 	refs := p.Refs
 	if len(p.Versions) > 0 {
-		b.WriteString(versionsText(s, p.Versions, allOfPromotion))
+		b.WriteString(versionsText(s, p.Versions, allOfPromotion(s)))
 		refs = nil // older agents send no versions
 	}
 	for i, ref := range refs {
 		b.WriteString(wrap(Clean(ref.Ref)+" now: "+p.shown(i, ref.Digest), 0, textWidth))
 	}
 	b.WriteString(p.mixed())
+	if !slices.ContainsFunc(p.Preflight, func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.ready() }) {
+		fmt.Fprintf(&b, "Checked %s: all registries respond, and no shortage of disk space is known.\n",
+			Plural(len(p.Preflight), "site"))
+	}
+	return b.String()
+}
+
+// preflightText lists some of the sites with their problems, after an empty line and a title.
+func (p Promotion) preflightText(s Style, title string, sites []PreflightSite) string {
+	if len(sites) == 0 {
+		return ""
+	}
+	var b strings.Builder
 	var rows [][]cell
 	var notes []string
-	asked := 0
-	for _, x := range p.Preflight {
-		if len(x.Checks) > 0 {
-			asked++
-		}
-		if x.ready() {
-			continue
-		}
+	for _, x := range sites {
 		rows = append(rows, []cell{plain(x.Site), plain(x.Group), state(x.State)})
 		note := wrap(x.Reason, 4, textWidth)
 		for _, c := range x.Checks {
@@ -248,19 +281,16 @@ func (p Promotion) sitesText(s Style) string {
 		}
 		notes = append(notes, note)
 	}
-	if len(rows) == 0 {
-		if asked == len(p.Preflight) {
-			fmt.Fprintf(&b, "Checked %s: all registries respond, and no shortage of disk space is known.\n", Plural(asked, "site"))
-		}
-		return b.String()
+	most := 20
+	if s.All {
+		most = len(rows)
 	}
-	const most = 20
 	more := len(rows) - most
 	rows, notes = rows[:min(most, len(rows))], notes[:min(most, len(rows))]
-	fmt.Fprintf(&b, "\nNot ready, of %s:\n\n%s", Plural(len(p.Preflight), "site"),
+	fmt.Fprintf(&b, "\n%s, of %s:\n\n%s", title, Plural(len(p.Preflight), "site"),
 		interleave(table(s.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
 	if more > 0 {
-		fmt.Fprintf(&b, "… and %d more; to see all of them, use %s\n", more, allOfPromotion)
+		fmt.Fprintf(&b, "… and %d more; to see all of them, use %s\n", more, allOfPromotion(s))
 	}
 	return b.String()
 }

@@ -12,6 +12,11 @@ type Style struct {
 	Color bool
 	// Width is the number of columns of a terminal. 0: no limit, as in a file.
 	Width int
+	// Fold puts problems first, and replaces healthy rows with counts that name the flag --all. It applies to a
+	// Doctor of any size, and to a Tree, a Where and the preview of a Promotion if they have many rows.
+	Fold bool
+	// All lists every ref, group and site in the preview of a Promotion. Do not set it together with Fold.
+	All bool
 }
 
 const (

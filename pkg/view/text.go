@@ -28,18 +28,58 @@ func (w Where) Text(s Style) string {
 		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
+	shown, hidden := w.Sites, []Site(nil)
+	if s.folds(len(w.Sites)) {
+		shown, hidden = triage(w.Sites, Site.concern)
+	}
 	var todo todos
-	for _, x := range w.Sites {
+	for _, x := range slices.Concat(shown, hidden) {
 		if x.State != "unpublished" { // it is shown with the push
 			todo.add(x.Site, x.Mend)
 		}
 	}
-	text := head + SitesText(s, w.Sites, w.AsOf) + todo.text(s, maxTodos) + "\n" +
+	text := head + w.sitesText(s, shown, hidden) + todo.text(s, maxTodos) + "\n" +
 		summary + asOf(w.AsOf) + "\n" + unconfirmedText(s, w.Sites) + unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
 	for _, note := range w.Notes {
 		text += s.paint(yellow, Clean(note)) + "\n"
 	}
 	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf)
+}
+
+// sitesText lists the sites that are shown, and counts the others.
+func (w Where) sitesText(s Style, shown, hidden []Site) string {
+	var states []string
+	for _, x := range hidden {
+		states = append(states, cmp.Or(x.Purge, x.State))
+	}
+	if len(shown) == 0 && len(hidden) > 0 {
+		return foldedText("site", states, false)
+	}
+	return SitesText(s, shown, w.AsOf) + foldedText("site", states, true)
+}
+
+func (x Site) concern() concern {
+	switch cmp.Or(x.Purge, x.State) {
+	case "failed", "drifted", "unpublished", PurgeKept, PurgeRefused, PurgeTooOld:
+		return concernFailed
+	case "delivering":
+		if x.Attempts > 0 {
+			return concernWarning
+		}
+		return concernBusy
+	case "held", "accepted", PurgeAwaitsGC:
+		return concernIdle
+	case "delivered":
+		if x.Reason != "" {
+			return concernIdle
+		}
+		return concernNone
+	case "unsubscribed", Purged:
+		return concernNone
+	case "waiting": // often for a site that is unknown or has failed, so those come first
+		return concernWaiting
+	}
+	return concernUnknown
 }
 
 // unconfirmedText names the sites that count as delivered by their reports only. Older agents ask no site.

@@ -54,7 +54,32 @@ func (p Picture) table(s Style) string {
 		head = append(head, "REGISTRY", "DISK", "CERTIFICATE", "VERSION")
 	}
 	head = append(head, "CONTACT", "REASON")
-	return table(s, head, p.rows())
+	rows, healthy := p.rows(), 0
+	if s.folds(len(rows)) {
+		p, healthy = p.problemsFirst()
+		rows = p.rows()
+	}
+	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, healthy), false)
+}
+
+// problemsFirst returns a folded picture in which the groups on the path to a problem come before their siblings.
+// healthy is the number of groups that only this folding hides.
+func (p Picture) problemsFirst() (_ Picture, healthy int) {
+	all := p.arrange()
+	concerns := map[string]concern{}
+	for i, at := range all {
+		if !p.allWell(all[i:subtree(all, i)]) {
+			concerns[at.group.Group] = concernWarning
+			continue
+		}
+		concerns[at.group.Group] = concernNone
+		if !p.Unhealthy && at.depth > 0 && (p.Depth == 0 || at.depth < p.Depth) {
+			healthy++
+		}
+	}
+	shown, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
+	p.Groups, p.Fold = slices.Concat(shown, hidden), true
+	return p, healthy
 }
 
 func (p Picture) rows() (rows [][]cell) {

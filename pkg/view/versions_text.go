@@ -19,7 +19,7 @@ const (
 // rows; all is the option that lists each of them.
 func versionsText(s Style, list []VersionChange, all string) string {
 	alike := make([][]VersionChange, 0, len(list))
-	if len(list) > foldRefsAbove {
+	if len(list) > foldRefsAbove && !s.All {
 		alike = foldVersions(list)
 	} else {
 		for _, c := range list {
@@ -29,7 +29,7 @@ func versionsText(s Style, list []VersionChange, all string) string {
 	var rows [][]cell
 	more := 0
 	for i, refs := range alike {
-		if i >= foldRefsAbove {
+		if i >= foldRefsAbove && !s.All {
 			more += len(refs)
 			continue
 		}
