@@ -86,7 +86,7 @@ func testForeignLayers(t *testing.T) {
 		t.Errorf("after it came to headquarters: %v, %v", done, diffs)
 	}
 	w := &audit.Scrubbing{A: sz.auditor, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: sz.Counts.Scrub}
-	for _, item := range sz.auditor.ScrubList(t.Context(), "", "") {
+	for item := range sz.auditor.ScrubList(t.Context(), "", "") {
 		if !w.Check(t.Context(), item) {
 			t.Errorf("%s was not checked", item.Digest)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/hex"
+	"iter"
 	"log/slog"
 	"time"
 
@@ -15,7 +16,7 @@ const (
 	// scrubSlices is the number of slices of a pass, which take equal time. The digests of each slice are
 	// listed when it begins, so that new content is checked, too.
 	scrubSlices = 64
-	// scrubWindow is how many digests are listed at a time at most.
+	// scrubWindow is how many digests are sorted in memory at a time.
 	scrubWindow = 4096
 	// scrubSave is the least time between two writes of the position.
 	scrubSave = 10 * time.Second
@@ -41,9 +42,8 @@ type ScrubState struct {
 // spreads the rest over the remaining time.
 type scrubber struct {
 	interval time.Duration
-	// list returns the digests d of the catalog with after < d < before, in order; if there are many, the first of
-	// them. An empty before is no bound.
-	list func(ctx context.Context, after, before string) []scrubItem
+	// list yields the digests d of the catalog with after < d < before, in order. An empty before is no bound.
+	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
 	// check checks one digest. It returns false if the registry does not answer; the scrub then tries again later.
 	check func(ctx context.Context, item scrubItem) bool
 	load  func() (ScrubState, error)
@@ -114,26 +114,20 @@ func (s *scrubber) pass(ctx context.Context) bool {
 	}
 	for {
 		end := sliceEnd(s.state.At)
-		for {
-			items := s.list(ctx, s.state.At, end)
-			for _, item := range items {
-				if !due(place(item.Digest)) {
+		for item := range s.list(ctx, s.state.At, end) {
+			if !due(place(item.Digest)) {
+				return false
+			}
+			for !s.check(ctx, item) {
+				if !work.Sleep(ctx, scrubAgain) {
 					return false
 				}
-				for !s.check(ctx, item) {
-					if !work.Sleep(ctx, scrubAgain) {
-						return false
-					}
-				}
-				if ctx.Err() != nil {
-					return false // the check may be incomplete
-				}
-				s.state.At = item.Digest
-				s.keep(false)
 			}
-			if len(items) < scrubWindow {
-				break
+			if ctx.Err() != nil {
+				return false // the check may be incomplete
 			}
+			s.state.At = item.Digest
+			s.keep(false)
 		}
 		if end == "" {
 			return due(1)

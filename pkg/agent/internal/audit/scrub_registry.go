@@ -3,7 +3,9 @@ package audit
 import (
 	"context"
 	"fmt"
+	"iter"
 	"strings"
+	"sync"
 
 	"golang.org/x/time/rate"
 
@@ -44,9 +46,13 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	s.run(ctx)
 }
 
-// ScrubList returns the digests between two others that lie under live records and held content.
-func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubItem {
-	w := &window{after: after, before: before, items: map[string]*scrubItem{}}
+// ScrubList yields the digests between two others that lie under live records and held content.
+func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
+	return listSorted(ctx, x.Config.DataDir, x.Logger, after, before, x.addContent)
+}
+
+// addContent adds all digests that lie under live records and held content to a window.
+func (x *Auditor) addContent(ctx context.Context, w *window) {
 	snap := x.Desired.Catalog()
 	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
 		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
@@ -80,7 +86,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 			}
 		}
 		if ctx.Err() != nil {
-			return nil
+			return
 		}
 	}
 	held, err := x.listHeld(snap)
@@ -90,7 +96,6 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) []scrubIt
 	for _, h := range held {
 		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.place)
 	}
-	return w.first()
 }
 
 // Scrubbing checks single digests for the scrub.
@@ -105,26 +110,29 @@ type Scrubbing struct {
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
 func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	c, digest := w.A.newChecker(true, w.Pace), digests.FromHex(item.Digest)
-	held, err := w.A.listHeld(w.A.Desired.Catalog())
-	if err != nil {
-		w.A.Logger.Warn("listing held content failed", "error", err)
-	}
+	held := sync.OnceValue(func() []heldContent { // it reads all holds, and an intact blob needs none
+		held, err := w.A.listHeld(w.A.Desired.Catalog())
+		if err != nil {
+			w.A.Logger.Warn("listing held content failed", "error", err)
+		}
+		return held
+	})
 	faults := map[string]*local.Fault{}
-	for _, repo := range item.repos {
+	for _, repo := range item.Repos {
 		c.enter(repo)
 		var t *local.Fault
 		var err error
-		if item.manifest {
+		if item.Manifest {
 			t, err = c.checkManifest(ctx, digest)
-			for _, h := range held {
+			for _, h := range held() {
 				if err == nil && t == nil && h.place == repo && h.rec.GetTarget().GetDigest() == digest {
 					t, err = c.checkHoldTag(ctx, h.rec.GetRepository(), digest)
 				}
 			}
-		} else if p := item.foreign[repo]; p != nil {
-			t, err = c.checkForeign(ctx, p, &catalogv1.Descriptor{Digest: digest, Size: item.size})
+		} else if p := item.Foreign[repo]; p != nil {
+			t, err = c.checkForeign(ctx, p, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
 		} else {
-			t, err = c.checkBlob(ctx, &catalogv1.Descriptor{Digest: digest, Size: item.size})
+			t, err = c.checkBlob(ctx, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
 		}
 		if err != nil {
 			return true // ctx ended
@@ -141,7 +149,7 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	if w.A.Registry.Ping(ctx) != nil {
 		return false
 	}
-	if err := w.repair(ctx, item, digest, faults, held); err != nil && ctx.Err() == nil {
+	if err := w.repair(ctx, item, digest, faults, held()); err != nil && ctx.Err() == nil {
 		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
 		if w.failures++; w.failures < scrubTries {
 			return false
@@ -160,7 +168,7 @@ func (w *Scrubbing) repair(
 	var diffs []local.Defect
 	for _, h := range held {
 		if t := faults[h.place]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
-			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.manifest, digest, t, "; "+h.why))
+			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
 		}
 	}
 	for _, rec := range w.A.refsContaining(ctx, digest) {
@@ -176,7 +184,7 @@ func (w *Scrubbing) repair(
 		} else if !meant {
 			continue
 		}
-		diffs = append(diffs, defectOf(catalog.RefOf(rec), item.manifest, digest, t, ""))
+		diffs = append(diffs, defectOf(catalog.RefOf(rec), item.Manifest, digest, t, ""))
 	}
 	if len(diffs) == 0 {
 		return nil // no ref here contains it any more

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"iter"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -38,17 +39,18 @@ func hexOf(word string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-func (r *scrubbed) scrubber(interval time.Duration) *scrubber {
+func (r *scrubbed) scrubber(t *testing.T, interval time.Duration) *scrubber {
+	dir := t.TempDir()
 	return &scrubber{
 		interval: interval, log: slog.New(slog.DiscardHandler),
-		list: func(_ context.Context, after, before string) []scrubItem {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			w := &window{after: after, before: before, items: map[string]*scrubItem{}}
-			for i := range r.digests {
-				w.add("sha256:"+r.digests[len(r.digests)-1-i], false, 1, "a")
-			}
-			return w.first()
+		list: func(ctx context.Context, after, before string) iter.Seq[scrubItem] {
+			return listSorted(ctx, dir, slog.New(slog.DiscardHandler), after, before, func(_ context.Context, w *window) {
+				r.mu.Lock()
+				defer r.mu.Unlock()
+				for i := range r.digests {
+					w.add("sha256:"+r.digests[len(r.digests)-1-i], false, 1, "a")
+				}
+			})
 		},
 		check: func(_ context.Context, it scrubItem) bool {
 			r.mu.Lock()
@@ -83,7 +85,7 @@ func TestScrub_OncePerInterval(t *testing.T) {
 				r := newScrubbed(n)
 				r.state.Ends = time.Now().Add(week) // begins now
 				begin := time.Now()
-				runFor(t, r.scrubber(week), week-time.Second)
+				runFor(t, r.scrubber(t, week), week-time.Second)
 				if !slices.Equal(r.checked, r.digests) {
 					t.Fatalf("checked %d of %d", len(r.checked), n)
 				}
@@ -93,7 +95,7 @@ func TestScrub_OncePerInterval(t *testing.T) {
 					}
 				}
 				r.checked = nil
-				runFor(t, r.scrubber(week), week)
+				runFor(t, r.scrubber(t, week), week)
 				if !slices.Equal(r.checked, r.digests) {
 					t.Fatalf("in the second pass checked %d of %d", len(r.checked), n)
 				}
@@ -108,10 +110,10 @@ func TestScrub_GoesOn(t *testing.T) {
 		r := newScrubbed(5000)
 		r.state.Ends = time.Now().Add(week)
 		for range 5 {
-			runFor(t, r.scrubber(week), 20*time.Hour)
+			runFor(t, r.scrubber(t, week), 20*time.Hour)
 			time.Sleep(8 * time.Hour)
 		}
-		runFor(t, r.scrubber(week), 28*time.Hour-time.Second)
+		runFor(t, r.scrubber(t, week), 28*time.Hour-time.Second)
 		if !slices.Equal(r.checked, r.digests) {
 			t.Fatalf("checked %d of 5000", len(r.checked))
 		}
@@ -124,7 +126,7 @@ func TestScrub_Late(t *testing.T) {
 		r := newScrubbed(1000)
 		r.state = ScrubState{Ends: time.Now().Add(-week), At: r.digests[499]}
 		begin := time.Now()
-		runFor(t, r.scrubber(week), week/scrubCatchUp*6/10)
+		runFor(t, r.scrubber(t, week), week/scrubCatchUp*6/10)
 		if len(r.checked) < 500 || !slices.Equal(r.checked[:500], r.digests[500:]) {
 			t.Fatalf("checked %d of 500", len(r.checked))
 		}
@@ -139,7 +141,7 @@ func TestScrub_Shorter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newScrubbed(100)
 		r.state.Ends = time.Now().Add(week)
-		runFor(t, r.scrubber(time.Hour), time.Hour-time.Second)
+		runFor(t, r.scrubber(t, time.Hour), time.Hour-time.Second)
 		if len(r.checked) != 100 {
 			t.Fatalf("checked %d of 100", len(r.checked))
 		}
@@ -154,7 +156,7 @@ func TestScrub_SeesWhatCame(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), week-time.Second)
 		defer cancel()
 		done := make(chan struct{})
-		go func() { defer close(done); r.scrubber(week).run(ctx) }()
+		go func() { defer close(done); r.scrubber(t, week).run(ctx) }()
 		time.Sleep(week / 4)
 		synctest.Wait()
 		late := "c0ffee" + hexOf("late")[6:]
@@ -181,7 +183,7 @@ func TestScrub_RegistryAway(t *testing.T) {
 			defer r.mu.Unlock()
 			r.away = false
 		}()
-		runFor(t, r.scrubber(week), week-time.Second)
+		runFor(t, r.scrubber(t, week), week-time.Second)
 		if !slices.Equal(r.checked, r.digests) {
 			t.Fatalf("checked %d of 100", len(r.checked))
 		}

@@ -10,27 +10,28 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 )
 
-// scrubItem is a digest that the catalog contains.
+// scrubItem is a digest that the catalog contains. A spill writes it as JSON.
 type scrubItem struct {
 	Digest   string // without the algorithm: see digests.Hex
-	manifest bool
-	size     int64
-	repos    []string
-	// foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
-	foreign map[string]*transferv1.Purpose
+	Manifest bool
+	Size     int64
+	Repos    []string
+	// Foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
+	Foreign map[string]*transferv1.Purpose
 }
 
-// window collects digests, and keeps the first ones if there are many.
+// window collects digests, and moves them to a file if there are many. If it can't, it keeps the first ones.
 type window struct {
 	after, before string
 	items         map[string]*scrubItem
 	last          string // digests after it are not needed; empty: all are
+	spill         *spill // nil: there is none
 }
 
 // add adds a digest of a repository.
 func (w *window) add(digest string, manifest bool, size int64, repo string) {
 	if it, fresh := w.item(digest, manifest, size, repo); !fresh && it != nil {
-		delete(it.foreign, repo) // something needs it
+		delete(it.Foreign, repo) // something needs it
 	}
 }
 
@@ -40,40 +41,43 @@ func (w *window) addForeign(f *catalogv1.Descriptor, repo string, p *transferv1.
 	if !fresh {
 		return
 	}
-	if it.foreign == nil {
-		it.foreign = map[string]*transferv1.Purpose{}
+	if it.Foreign == nil {
+		it.Foreign = map[string]*transferv1.Purpose{}
 	}
-	it.foreign[repo] = p
+	it.Foreign[repo] = p
 }
 
 // item returns the item of a digest, or nil outside of the window, and whether the repository is new to it.
 func (w *window) item(digest string, manifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
+	if len(w.items) >= 2*scrubWindow {
+		w.trim()
+	}
 	d := digests.Hex(digest)
 	if d <= w.after || w.before != "" && d >= w.before || w.last != "" && d > w.last {
 		return nil, false
 	}
 	if it = w.items[d]; it == nil {
-		it = &scrubItem{Digest: d, manifest: manifest, size: size}
+		it = &scrubItem{Digest: d, Manifest: manifest, Size: size}
 		w.items[d] = it
-		if len(w.items) >= 2*scrubWindow {
-			w.trim()
-		}
 	}
-	if n := len(it.repos); n == 0 || it.repos[n-1] != repo && !slices.Contains(it.repos, repo) { // they mostly come in order
-		it.repos = append(it.repos, repo)
+	if n := len(it.Repos); n == 0 || it.Repos[n-1] != repo && !slices.Contains(it.Repos, repo) { // they mostly come in order
+		it.Repos = append(it.Repos, repo)
 		return it, true
 	}
 	return it, false
 }
 
+// trim makes room in memory.
 func (w *window) trim() {
 	all := w.sorted()
-	for _, it := range all[min(len(all), scrubWindow):] {
+	if w.spill != nil && w.spill.write(all) {
+		clear(w.items)
+		return
+	}
+	for _, it := range all[scrubWindow:] {
 		delete(w.items, it.Digest)
 	}
-	if len(all) > scrubWindow {
-		w.last = all[scrubWindow-1].Digest
-	}
+	w.last = all[scrubWindow-1].Digest
 }
 
 func (w *window) sorted() []scrubItem {
@@ -83,10 +87,4 @@ func (w *window) sorted() []scrubItem {
 	}
 	slices.SortFunc(all, func(a, b scrubItem) int { return strings.Compare(a.Digest, b.Digest) })
 	return all
-}
-
-// first returns the first digests, in order.
-func (w *window) first() []scrubItem {
-	all := w.sorted()
-	return all[:min(len(all), scrubWindow)]
 }
