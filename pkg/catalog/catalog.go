@@ -121,6 +121,7 @@ type Machine struct {
 type state struct {
 	records    *btree.BTreeG[*catalogv1.Record] // by ref
 	revisions  *btree.BTreeG[*catalogv1.Record] // by revision, then ref: the same records
+	inRollouts *btree.BTreeG[inRollout]         // follows from the records
 	members    []*catalogv1.Member              // by site; the slice is replaced, never modified
 	groups     *btree.BTreeG[*catalogv1.Group]  // by path
 	settings   *catalogv1.GroupSettings         // nil until set
@@ -192,8 +193,9 @@ func lessByRevision(a, b *catalogv1.Record) bool {
 func New() *Machine {
 	return &Machine{
 		state: state{
-			records:   btree.NewBTreeGOptions(lessByRef, treeOptions),
-			revisions: btree.NewBTreeGOptions(lessByRevision, treeOptions),
+			records:    btree.NewBTreeGOptions(lessByRef, treeOptions),
+			revisions:  btree.NewBTreeGOptions(lessByRevision, treeOptions),
+			inRollouts: btree.NewBTreeGOptions(lessInRollout, treeOptions),
 			groups: btree.NewBTreeGOptions(func(a, b *catalogv1.Group) bool { return a.Path < b.Path },
 				treeOptions),
 			position:   &catalogv1.Position{},
@@ -352,15 +354,18 @@ func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 func (m *Machine) put(rec *catalogv1.Record) {
 	if old, replaced := m.records.Set(rec); replaced {
 		m.revisions.Delete(old)
+		eachRollout(old, m.inRollouts.Delete)
 		m.live -= liveCount(old)
 	}
 	m.revisions.Set(rec)
+	eachRollout(rec, m.inRollouts.Set)
 	m.live += liveCount(rec)
 }
 
 func (m *Machine) drop(rec *catalogv1.Record) {
 	m.records.Delete(rec)
 	m.revisions.Delete(rec)
+	eachRollout(rec, m.inRollouts.Delete)
 	m.live -= liveCount(rec)
 }
 
@@ -387,6 +392,7 @@ func (m *Machine) Snapshot() *Snapshot {
 		s := &Snapshot{state: m.state, sums: m.sums.Copy()}
 		s.records = m.records.Copy()
 		s.revisions = m.revisions.Copy()
+		s.inRollouts = m.inRollouts.Copy()
 		s.groups = m.groups.Copy()
 		s.resyncSeen = m.resyncSeen.Copy()
 		s.conflicts = m.conflicts.Copy()

@@ -46,6 +46,7 @@ func TestCheckStart_Random(t *testing.T) {
 			}
 			before := snapshotBytes(t, snap)
 			want := snap.CheckStart(start, "ann")
+			checkInRollout(t, snap)
 			if !bytes.Equal(before, snapshotBytes(t, snap)) {
 				t.Fatal("it changed the catalog")
 			}

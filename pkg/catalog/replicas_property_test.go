@@ -106,6 +106,7 @@ func TestReplicas_EqualAfterRestart(t *testing.T) {
 
 // checkInvariants checks the invariants of every state, including that the indexes agree.
 func checkInvariants(t *rapid.T, s *catalog.Snapshot) {
+	checkInRollout(t, s)
 	byRef := slices.Collect(s.Records())
 	byRevision := slices.Collect(s.Since(0))
 	if len(byRef) != s.Len() || len(byRevision) != s.Len() {

@@ -91,9 +91,9 @@ func (dr *Deliverer) movingWith(raw *catalogv1.Record, rollout string, back bool
 	}
 	var out []*catalogv1.Record
 	snap := dr.Desired.Catalog()
-	for rec := range snap.Records() {
+	for rec := range snap.InRollout(rollout) {
 		ref := catalog.RefOf(rec)
-		if len(rec.GetReleases()) == 0 || catalog.Optional(rec) || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
+		if catalog.Optional(rec) || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
 			continue
 		}
 		released := desired.ReleaseFor(rec, dr.Config.Group)
@@ -118,7 +118,7 @@ func (dr *Deliverer) awaitsTakenOver(raw *catalogv1.Record, rollout string) bool
 		return false
 	}
 	snap := dr.Desired.Catalog()
-	for rec := range snap.Records() {
+	for rec := range snap.InRollout(rollout) {
 		other := catalog.RefOf(rec)
 		if !desired.TakenOver(rec, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(rec) {
 			continue

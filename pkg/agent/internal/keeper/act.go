@@ -210,8 +210,8 @@ func (k *Keeper) checkSigned(f *facts, v reconcile.Verdict) error {
 	}
 	// The tag makes way for newer ones, so these count as well.
 	snap := k.Desired.Catalog()
-	for rec := range snap.Records() {
-		if rec.GetRepository() != f.ref.Repository || !k.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+	for rec := range snap.Repository(f.ref.Repository) {
+		if !k.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
 			continue
 		}
 		if err := k.Node.CheckRecord(rec); err != nil {
