@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -85,6 +86,28 @@ func (s *Snapshot) Repository(repo string) iter.Seq[*catalogv1.Record] {
 		s.records.Ascend(&catalogv1.Record{Repository: repo}, func(rec *catalogv1.Record) bool {
 			return rec.Repository == repo && yield(rec)
 		})
+	}
+}
+
+// Repositories yields the repositories that match a pattern in order, including those that have only tombstones. It
+// reads one record of each repository that begins like the pattern.
+func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
+	prefix := pattern
+	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
+		prefix = strings.TrimRight(pattern[:i], "/") // a/** matches a, too
+	}
+	return func(yield func(string) bool) {
+		for from := (&catalogv1.Record{Repository: prefix}); ; {
+			repo := ""
+			s.records.Ascend(from, func(rec *catalogv1.Record) bool {
+				repo = rec.Repository
+				return false
+			})
+			if repo == "" || !strings.HasPrefix(repo, prefix) || MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
+				return
+			}
+			from.Repository = repo + "\x00" // the least name after it
+		}
 	}
 }
 

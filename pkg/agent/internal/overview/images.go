@@ -37,12 +37,14 @@ func lastPublished(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 // With all, signatures and deleted tags are included. size returns the size of an image.
 func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record) int64) []*adminv1.ImagesResponse {
 	list := lastPublished(func(yield func(*catalogv1.Record) bool) {
-		for raw := range o.Node.Catalog().Records() {
-			signature := catalog.SignedDigest(raw.GetTag()) != ""
-			gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""
-			if (all || !signature && !gone) &&
-				catalog.MatchPatterns([]string{pattern}, nil, raw.GetRepository()) && !yield(raw) {
-				return
+		snap := o.Node.Catalog()
+		for repository := range snap.Repositories(pattern) {
+			for raw := range snap.Repository(repository) {
+				signature := catalog.SignedDigest(raw.GetTag()) != ""
+				gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""
+				if (all || !signature && !gone) && !yield(raw) {
+					return
+				}
 			}
 		}
 	})

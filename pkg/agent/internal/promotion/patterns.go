@@ -88,13 +88,8 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 // matching returns the refs of the repositories that match a pattern: those that headquarters shows, and the others. added
 // are repositories that the catalog doesn't have.
 func (pl *Planner) matching(pattern, tag string, added []string) (found, without []catalog.Ref) {
-	snap, last := pl.Node.Catalog(), ""
-	for rec := range snap.Records() { // by repository
-		repository := rec.GetRepository()
-		if repository == last || !catalog.MatchPatterns([]string{pattern}, nil, repository) {
-			continue
-		}
-		last = repository
+	snap := pl.Node.Catalog()
+	for repository := range snap.Repositories(pattern) {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		if rec, _ := snap.Get(ref); catalog.ShownBy(rec, pl.Config.Group) != "" {
 			found = append(found, ref)
@@ -118,8 +113,8 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
 	known, listed := map[string]bool{}, pl.Registry != nil
-	for rec := range pl.Node.Catalog().Records() {
-		known[rec.GetRepository()] = true
+	for repository := range pl.Node.Catalog().Repositories(pattern.Everything) {
+		known[repository] = true
 	}
 	if pl.Registry != nil {
 		for name, err := range pl.Registry.Repositories(ctx) {
