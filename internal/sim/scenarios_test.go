@@ -152,3 +152,20 @@ func TestMissedPushIsFoundBeforeItsRival(t *testing.T) {
 		x.listed(x.b, x.second)
 	})
 }
+
+// TestLargeUpdateThroughSmallSpool: before it considers a delta, a site requests the start of the layer to measure its
+// link. That request must end although its other streams wait for room in the window.
+func TestLargeUpdateThroughSmallSpool(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		s.addGroup(hq, "city", groupSpec{registries: 1, spool: 1 << 20, rate: 4 * world.Mbit, delay: 20 * time.Millisecond})
+		s.start()
+		r, web := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest")
+		for _, size := range []int{40 << 10, 3 << 20} { // the first is too small to show the rate
+			img := &image{repo: web.repo, blobs: map[string][]byte{}}
+			img.top = img.add(registrytest.NewImage(r.Uint64(), registrytest.Bytes(r.Uint64(), size)))
+			s.publish(r, web, s.register(img))
+			s.converge()
+		}
+	})
+}

@@ -75,6 +75,9 @@ type download struct {
 	peer     *peer
 	sample   sample
 	enough   func() bool // ends the download early; it may be nil
+	// admitting ends when a stream has enough. That leaves a gap, so a window makes no more room for the others.
+	admitting     context.Context
+	stopAdmitting context.CancelCauseFunc
 }
 
 // downloadFrom gets everything that is missing from one source. It returns nil when nothing is missing any
@@ -120,6 +123,8 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, enough 
 	g, ctx := errgroup.WithContext(ctx)
 	d.wanted, d.drained = context.WithCancel(ctx)
 	defer d.drained()
+	d.admitting, d.stopAdmitting = context.WithCancelCause(ctx)
+	defer d.stopAdmitting(nil)
 	streams := fl.f.cfg.Streams
 	start := func(from, to int) func() {
 		return sync.OnceFunc(func() {
@@ -174,11 +179,14 @@ func (d *download) stream(ctx context.Context, n int) error {
 			return nil
 		}
 		if w := d.fl.window; d.fl.passing {
-			if err := w.Admit(ctx, seg.Off+seg.Len); err != nil {
+			if err := w.Admit(d.admitting, seg.Off+seg.Len); context.Cause(d.admitting) == errEnough {
+				return nil
+			} else if err != nil {
 				return &localError{err}
 			}
 		}
 		if err := d.fetch(ctx, client, seg); err == errEnough {
+			d.stopAdmitting(err)
 			d.drained()
 			return nil
 		} else if err != nil {
