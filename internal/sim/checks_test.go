@@ -60,7 +60,10 @@ func (s *sim) watch() {
 	every(time.Second, s.checkWhere)
 	every(10*time.Second, s.checkCatalog)
 	every(time.Second, s.checkSpool)
-	every(5*time.Second, func(*rand.Rand) { s.checkLinks() })
+	every(5*time.Second, func(r *rand.Rand) {
+		pick(r, s.sites...).readCounters()
+		s.checkLinks()
+	})
 }
 
 // asked returns the agent for a question, which is most often one of headquarters.

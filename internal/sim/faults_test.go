@@ -68,7 +68,7 @@ func restartAgent(s *sim, r *rand.Rand) action {
 	t := pick(r, s.sites...)
 	return s.fault(r, t.group, t.name, "stop "+t.name, func() {
 		p := t.running()
-		t.readResent()
+		t.readCounters()
 		p.stop()
 		select {
 		case <-p.stopped:

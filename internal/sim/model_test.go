@@ -85,6 +85,8 @@ type image struct {
 	parts  []registry.Manifest // the children of an index
 	signed []registry.Manifest
 	blobs  map[string][]byte // by digest
+	// tar is the content of the layer that pushEdits changes, before any compression.
+	tar []byte
 	// keep counts the reasons, besides being a ref's last value, for which the image may be needed again.
 	keep int
 }

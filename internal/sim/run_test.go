@@ -44,6 +44,8 @@ type sim struct {
 	refs   map[string]*ref
 	images map[string]*image // by digest
 	locks  map[string]bool
+	// rebuilt counts the layers that have come as deltas.
+	rebuilt int64
 
 	logMu sync.Mutex
 	story strings.Builder

@@ -40,6 +40,8 @@ var actions = []struct {
 	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember},
+
+	{70, pushEdits},
 }
 
 // action is one line of a schedule.
@@ -72,6 +74,7 @@ func TestSim(t *testing.T) {
 				s.play(schedule)
 				s.converge()
 				s.checkQuietLinks()
+				s.locked(func() { t.Logf("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 			})
 		})
 	}
@@ -135,6 +138,9 @@ func (s *sim) drawTree(r *rand.Rand) {
 		city := spec(10)
 		city.fallback = r.IntN(3) == 0
 		s.addGroup(province, fmt.Sprint("city", i+1), city)
+	}
+	for _, g := range s.groups[1:] {
+		g.deltas = r.IntN(2) == 0
 	}
 }
 

@@ -27,6 +27,7 @@ type traffic struct {
 	links   []*world.Link
 	allowed int64           // without the overhead per second, and without what agents count as sent again
 	resent  int64           // what agents have counted
+	saved   int64           // by deltas
 	blobs   map[string]bool // that are part of allowed
 	faults  int             // that can disturb the group's transfers now
 }
@@ -97,9 +98,10 @@ func (s *sim) lacking(g *group) map[string][]byte {
 	return blobs
 }
 
-// readResent reads how many bytes the agent has counted as received twice.
-func (t *site) readResent() {
-	p, sum := t.running(), int64(0)
+// readCounters reads how many bytes the agent has counted as received twice, and what it has rebuilt from deltas. The
+// bytes that a delta has saved leave the account, or they would hide a second crossing of another blob.
+func (t *site) readCounters() {
+	p := t.running()
 	transport := p.Env.Transport()
 	transport.DisableKeepAlives, transport.DisableCompression = true, true
 	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + "/metrics")
@@ -107,17 +109,28 @@ func (t *site) readResent() {
 		return // it is down
 	}
 	defer resp.Body.Close()
+	a := &t.group.traffic
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
-		if name, value, _ := strings.Cut(lines.Text(), " "); strings.HasPrefix(name, "fanout_transfer_resent_bytes_total") {
-			n, err := strconv.ParseFloat(value, 64)
-			t.s.must(err)
-			sum += int64(n)
+		name, value, _ := strings.Cut(lines.Text(), " ")
+		var total *int64
+		switch {
+		case strings.HasPrefix(name, "fanout_transfer_resent_bytes_total"):
+			total = &a.resent
+		case name == `fanout_delivery_saved_bytes_total{how="delta"}`:
+			total = &a.saved
+		case name == `fanout_delta_layers_total{result="rebuilt"}`:
+			total = &t.s.rebuilt
+		default:
+			continue
 		}
+		n, err := strconv.ParseFloat(value, 64)
+		t.s.must(err)
+		t.s.locked(func() {
+			more := max(int64(n)-p.counted[name], 0)
+			*total += more
+			p.counted[name] += more
+		})
 	}
-	t.s.locked(func() {
-		t.group.traffic.resent += max(sum-p.resent, 0)
-		p.resent = max(sum, p.resent)
-	})
 }
 
 // excess returns how many of the bytes that came down to a group have no explanation. If it is negative, that many
@@ -126,7 +139,8 @@ func (s *sim) excess(g *group) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := &g.traffic
-	return a.carried() - a.allowed - a.resent*102/100 - int64((aftermath+time.Since(s.began)).Seconds())*overheadPerSecond
+	overhead := int64((aftermath + time.Since(s.began)).Seconds()) * overheadPerSecond
+	return a.carried() + a.saved - a.allowed - a.resent*102/100 - overhead
 }
 
 // checkLinks checks that no link has carried more than its account allows.
@@ -136,7 +150,7 @@ func (s *sim) checkLinks() {
 			continue
 		}
 		for _, t := range g.sites {
-			t.readResent()
+			t.readCounters()
 		}
 		if excess := s.excess(g); excess > 0 {
 			s.violated("once per link: %d of the %d bytes that came down to %s have no explanation",
@@ -149,6 +163,9 @@ func (s *sim) checkLinks() {
 // repositories, so that a second crossing of any link exceeds its account.
 func (s *sim) checkQuietLinks() {
 	s.sleep(aftermath)
+	for _, t := range s.sites {
+		t.readCounters()
+	}
 	s.converge()
 	for _, g := range s.groups[1:] {
 		excess := s.excess(g)

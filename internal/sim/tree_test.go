@@ -39,6 +39,7 @@ type groupSpec struct {
 	harbor     bool // else plain registries
 	secrets    bool // it subscribes to secret/**, too
 	fallback   bool // headquarters is its fallback parent
+	deltas     bool // it has "delta: always"
 	spool      int64
 	rate       int64 // of the link to the parent
 	delay      time.Duration
@@ -78,7 +79,7 @@ type process struct {
 	stop    func() // begins a clean stop
 	stopped chan struct{}
 	crashed atomic.Bool
-	resent  int64 // the last reading of its counter
+	counted map[string]int64 // the last readings of its counters
 }
 
 func (s *sim) hq() *group { return s.groups[0] }
@@ -173,6 +174,9 @@ func (t *site) config(dataDir string) string {
 	if g.fallback {
 		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
 	}
+	if g.deltas {
+		line("delta: always")
+	}
 	if g.parent != nil && !g.secrets {
 		line(`subscribe: {repositories: ["app/**", "prod/**"]}`)
 	}
@@ -218,7 +222,7 @@ func (t *site) dataDir() string { return filepath.Join(t.s.dir, t.name, fmt.Spri
 func (t *site) boot() {
 	s := t.s
 	t.host.PowerOn()
-	p := &process{Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{})}
+	p := &process{Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{}}
 	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
 	s.must(err)
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -273,7 +277,7 @@ func (t *site) running() (p *process) {
 // the network, and the next agent gets a copy of the files as they are now. With powerOff its peers get no reset.
 func (t *site) crash(powerOff bool) {
 	p := t.running()
-	t.readResent()
+	t.readCounters()
 	t.s.still(func() {
 		t.boots++
 		t.s.must(os.CopyFS(t.dataDir(), os.DirFS(p.dataDir)))

@@ -1,6 +1,9 @@
 package sim
 
 import (
+	"bytes"
+	"compress/gzip"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -47,6 +50,40 @@ func pushBack(s *sim, r *rand.Rand) action {
 			s.pushOrPublish(r, f, img)
 		}
 	})
+}
+
+// pushEdits pushes images whose last layer is a small edit of an earlier one, so that it can travel as a delta.
+func pushEdits(s *sim, r *rand.Rand) action {
+	times, zipped := 2+r.IntN(2), r.IntN(4) == 0
+	return s.onRef(r, fmt.Sprintf("push %d edits of a layer to %%s, gzip %v", times, zipped), func(f *ref) {
+		tar := hex.AppendEncode(nil, registrytest.Bytes(r.Uint64(), 64<<10+r.IntN(128<<10))) // gzip halves it
+		s.locked(func() {
+			for _, digest := range f.values[s.hq()] {
+				if img := s.images[digest]; img != nil && img.tar != nil {
+					tar = img.tar
+				}
+			}
+		})
+		for range times {
+			at := r.IntN(len(tar) - 500)
+			tar = slices.Concat(tar[:at], registrytest.Bytes(r.Uint64(), 500+r.IntN(2000)), tar[at+r.IntN(500):])
+			img, layer := &image{repo: f.repo, blobs: map[string][]byte{}, tar: tar}, tar
+			if zipped {
+				layer = gzipped(tar)
+			}
+			img.top = img.add(registrytest.NewImage(r.Uint64(), baseLayers[0], layer))
+			s.pushOrPublish(r, f, s.register(img))
+			s.sleep(between(r, 0, 8*time.Second)) // some sites have the base by then, and others do not
+		}
+	})
+}
+
+func gzipped(content []byte) []byte {
+	var b bytes.Buffer
+	w := gzip.NewWriter(&b)
+	_, _ = w.Write(content) // a buffer takes everything
+	_ = w.Close()
+	return b.Bytes()
 }
 
 // pushRivals pushes two images to one tag at two registries. Either may win, but the later one must not be lost
