@@ -6,10 +6,15 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"path"
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -127,6 +132,34 @@ func slowUplink(s *sim, r *rand.Rand) action {
 		g.uplink.Shape(kbit*world.Kbit, delay)
 		s.sleep(lasts)
 		g.uplink.Shape(g.rate, g.delay)
+	}}
+}
+
+// applyBudget slows or stops the link to a group, or all links to its children. That is no excuse to send anything
+// twice, either.
+func applyBudget(s *sim, r *rand.Rand) action {
+	g, kbit, lasts := pick(r, s.groups...), pick[int64](r, 0, 0, 64, 256), between(r, time.Second, 2*time.Minute)
+	budget := &catalogv1.Budget{Name: path.Base(g.path), Groups: []string{g.path}}
+	always, links := []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60, Rate: kbit * 1000}}, "the link to"
+	if g.parent == nil || len(g.children) > 0 && r.IntN(3) == 0 {
+		budget.Children, links = always, "the children of"
+	} else {
+		budget.Link = always
+	}
+	what := fmt.Sprintf("give %s %s a budget of %d kbit/s for %s", links, g.path, kbit, lasts)
+	return action{what: what, locks: []string{g.path + " budget"}, do: func() {
+		set := func(req *adminv1.SetBudgetsRequest) error {
+			_, err := ask(s.hq(), (*process).SetBudgets, req)
+			return err
+		}
+		s.until("the budget of "+g.path+" is stored", func() error {
+			return set(&adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true})
+		})
+		s.sleep(lasts)
+		s.until("the budget of "+g.path+" is deleted", func() error {
+			err := set(&adminv1.SetBudgetsRequest{Remove: []string{budget.GetName()}})
+			return unless(err == nil || status.Code(err) == codes.NotFound, "%v", err) // an earlier attempt may have worked
+		})
 	}}
 }
 
