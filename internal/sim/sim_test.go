@@ -41,7 +41,7 @@ var actions = []struct {
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember},
 
-	{70, pushEdits}, {50, applyBudget},
+	{70, pushEdits}, {50, applyBudget}, {30, pin},
 }
 
 // action is one line of a schedule.

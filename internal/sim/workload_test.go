@@ -172,6 +172,36 @@ func unpublish(s *sim, r *rand.Rand) action {
 	})
 }
 
+// pin pins an image, and moves its tag on. Each registry shows a pin as a tag, so all checks of tags apply.
+func pin(s *sim, r *rand.Rand) action {
+	ends, after, what := r.IntN(2) == 0, between(r, 0, 20*time.Second), "push to %s, pin that, and push again"
+	if ends {
+		what += "; unpublish the pin after " + after.String()
+	}
+	return s.onRef(r, what, func(f *ref) {
+		img := s.newImage(r, f, layerSize(r))
+		s.pushOrPublish(r, f, img)
+		name := f.repo + "@" + img.top.Digest
+		pinned := s.ref(f.repo + ":fanout-pin." + strings.TrimPrefix(img.top.Digest, "sha256:"))
+		s.expect(pinned, img.top.Digest, s.groups...)
+		s.until("pin "+name, func() error {
+			_, err := ask(s.hq(), all((*process).Publish), &adminv1.PublishRequest{Ref: name})
+			return err
+		})
+		s.settle(pinned)
+		if s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r))); !ends {
+			return
+		}
+		s.sleep(after)
+		s.expect(pinned, "", s.groups...)
+		s.until("unpublish "+name, func() error {
+			_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name})
+			return err
+		})
+		s.settle(pinned)
+	})
+}
+
 // deleteInRegistry deletes a tag at headquarters. As in Harbor there is no webhook, so a sweep must find it.
 func deleteInRegistry(s *sim, r *rand.Rand) action {
 	return s.onRef(r, "delete %s in a registry of headquarters", func(f *ref) {
