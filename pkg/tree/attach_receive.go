@@ -148,9 +148,11 @@ func (a *attachClient) importRecords(ctx context.Context, r *treev1.Records, anc
 			return err
 		}
 	}
+	reached := n.Catalog().Reached().GetRevision()
 	if err := a.commit(ctx, im); err != nil {
 		return err
 	}
+	n.trust.imported(im.Records, reached, n.Catalog())
 	n.metrics.received.Add(float64(len(r.GetRecords())))
 	a.noteHead(r.GetPosition().GetRevision())
 	return nil

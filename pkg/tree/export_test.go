@@ -135,3 +135,13 @@ func (n *Node) StoredAddress(site string) string {
 	}
 	return ""
 }
+
+// Verified returns how many records this member has verified since its start.
+func (n *Node) Verified() int { return n.trust.verified.Len() }
+
+// VerifiedThrough returns the revision of the member's verifiedMark.
+func (n *Node) VerifiedThrough() uint64 {
+	n.trust.mark.mu.Lock()
+	defer n.trust.mark.mu.Unlock()
+	return n.trust.mark.now.Revision
+}

@@ -26,14 +26,19 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	n := a.l.n
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
-	rekeyed, stopRekeyed := n.trust.rekeyed.Watch()
-	defer stopRekeyed()
+	recheck, stopRecheck := n.trust.recheck.Watch()
+	defer stopRecheck()
 	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
 	checked, left := uint64(0), false // left: not all up to checked could be replaced
 	var again <-chan time.Time        // when those are asked for again
 	for {
 		if document, _ := n.trust.known(); document != nil && n.Catalog().Level() >= catalog.ReplaceLevel {
-			bad, reached := n.trust.unverified(n.Catalog(), checked)
+			snap := n.Catalog()
+			mark := n.trust.currentMark(snap)
+			if !left {
+				checked = mark.Revision
+			}
+			bad, reached := n.trust.unverified(snap, checked)
 			replaced, err := a.replace(h.ctx, conn, bad)
 			if err != nil {
 				n.log.Debug("the parent does not send records again", "error", err)
@@ -43,7 +48,8 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 				pauses.reset()
 			}
 			checked, left = reached, left || replaced < len(bad)
-			if len(bad) == maxAsked && err == nil {
+			overtaken := !left && !n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
+			if overtaken || len(bad) == maxAsked && err == nil {
 				continue
 			}
 		}
@@ -54,11 +60,11 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 		case <-h.ctx.Done():
 			return
 		case <-changed:
-		case <-rekeyed:
-			checked, left, again = 0, false, nil
+		case <-recheck:
+			left, again = false, nil
 			pauses.reset()
 		case <-again:
-			checked, left, again = 0, false, nil
+			left, again = false, nil
 		}
 		if !pause(h.ctx, n.cfg.Timeouts.Settle) {
 			return

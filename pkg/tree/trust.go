@@ -3,6 +3,7 @@ package tree
 import (
 	"bytes"
 	"crypto/ed25519"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -47,10 +48,11 @@ const (
 type trustState struct {
 	cfg  *Config
 	sent *lru.Cache[signedKey, *catalogv1.Signature]
-	// verified has the keys with which a record was verified. Records in the catalog are never modified.
-	verified *lru.Cache[*catalogv1.Record, *trust.Document]
-	// rekeyed notifies of other signing keys.
-	rekeyed notify.Notifier
+	// verified has the keys with which a record was verified, by the hash of the record.
+	verified *lru.Cache[[sha256.Size]byte, *trust.Document]
+	mark     verifiedMark
+	// recheck notifies of other signing keys, and of a lower mark.
+	recheck notify.Notifier
 
 	mu       sync.Mutex
 	told     *treev1.Trust   // as it is passed on; nil: headquarters does not sign
@@ -72,11 +74,12 @@ func newTrustState(cfg *Config) (*trustState, error) {
 	if err != nil {
 		return nil, err
 	}
-	verified, err := lru.New[*catalogv1.Record, *trust.Document](maxSignatures)
+	verified, err := lru.New[[sha256.Size]byte, *trust.Document](maxSignatures)
 	if err != nil {
 		return nil, err
 	}
 	s := &trustState{cfg: cfg, sent: sent, verified: verified}
+	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile))
 	data, err := os.ReadFile(s.path())
 	if err != nil {
 		return s, nil // the parent tells it again
@@ -132,7 +135,7 @@ func (s *trustState) take(t *treev1.Trust) error {
 		return err
 	}
 	if document != s.document {
-		defer s.rekeyed.Notify()
+		defer s.recheck.Notify()
 	}
 	s.document, s.newest, s.told = document, newest, told
 	return errors.Join(err, s.store())

@@ -1,11 +1,14 @@
 package tree
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -18,7 +21,11 @@ func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	if rec == nil || n.cfg.headquarters() || len(n.cfg.Trust.Roots) == 0 {
 		return nil
 	}
-	return n.trust.tolerate(n.trust.checkRecord(rec, n.Catalog()))
+	err := n.trust.checkRecord(rec, n.Catalog())
+	if err != nil {
+		n.trust.failed(rec)
+	}
+	return n.trust.tolerate(err)
 }
 
 // tolerate returns nil for content that is not signed, if that is allowed.
@@ -39,11 +46,16 @@ func (s *trustState) known() (*trust.Document, *trust.Newest) {
 func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) error {
 	document, newest := s.known()
 	now := time.Now()
-	if keys, ok := s.verified.Get(rec); !ok || keys != document || now.After(document.Ends) {
+	wire, err := proto.Marshal(rec)
+	if err != nil {
+		return fmt.Errorf("%w: %w", trust.ErrForged, err)
+	}
+	id := sha256.Sum256(wire)
+	if keys, ok := s.verified.Get(id); !ok || keys != document || now.After(document.Ends) {
 		if err := document.VerifyRecord(rec, s.cfg.Group, now); err != nil {
 			return err
 		}
-		s.verified.Add(rec, document)
+		s.verified.Add(id, document)
 	}
 	epoch := rec.GetSignature().GetEpoch()
 	valid, known := newest.Has(epoch, rec.GetRevision())

@@ -247,6 +247,34 @@ func TestTrust_KeyChange(t *testing.T) {
 	}
 }
 
+// TestTrust_VerifiedOnce: after a restart a group verifies only the records that are new.
+func TestTrust_VerifiedOnce(t *testing.T) {
+	t.Parallel()
+	const records = 1500
+	file := &keyFile{}
+	file.write(t, 1, 'k')
+	hq, _, sz := signedFabric(t, file)
+	hq.f.start("hq-a", "gd-a", "sz-a")
+	founded(t, hq)
+	for i := 0; i < records; i += 500 {
+		changes := make([]*catalogv1.Change, 500)
+		for j := range changes {
+			changes[j] = publishChange("app", fmt.Sprint(i+j), "image", 0)
+		}
+		if _, err := hq.node.Propose(t.Context(), "test", changes...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	until(t, "the city has verified all", func() bool { return sz.node.VerifiedThrough() == records })
+	sz.kill()
+	sz.start()
+	revision := hq.publish("app", "new", "image")
+	until(t, "the city has verified the new record", func() bool { return sz.node.VerifiedThrough() == revision })
+	if n := sz.node.Verified(); n == 0 || n > 1000 {
+		t.Errorf("the city has verified %d of %d records after its restart", n, revision)
+	}
+}
+
 // TestTrust_Withheld: a province that passes on nothing new is noticed.
 func TestTrust_Withheld(t *testing.T) {
 	t.Parallel()

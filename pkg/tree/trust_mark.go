@@ -1,0 +1,108 @@
+package tree
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"sync"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	markFile = "verified"
+	// markStep is how many revisions the mark rises before it is written again.
+	markStep = 1000
+)
+
+// verifiedMark is the revision up to which this member has found no record that needs replacing. It saves keepSigned from
+// verifying the whole catalog after each reconnect and restart. No site relies on it: CheckRecord verifies each record
+// before it is applied. So the file is not synced, and without it the mark is zero.
+type verifiedMark struct {
+	path string
+
+	mu          sync.Mutex
+	now, stored markState
+}
+
+type markState struct {
+	// Basis names the keys and the epochs for which the mark holds.
+	Basis    string `json:"basis"`
+	Revision uint64 `json:"revision"`
+	// failures counts the records that did not verify, so that a pass notices those that it has not seen.
+	failures uint64
+}
+
+func (m *verifiedMark) load(path string) {
+	m.path = path
+	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.now) != nil {
+		m.now = markState{}
+	}
+	m.stored = m.now
+}
+
+// set changes the mark. m.mu is held.
+func (m *verifiedMark) set(to markState) {
+	m.now = to
+	if to.Basis == m.stored.Basis && m.stored.Revision <= to.Revision && to.Revision < m.stored.Revision+markStep {
+		return
+	}
+	if data, err := json.Marshal(to); err == nil && os.WriteFile(m.path, data, 0o600) == nil {
+		m.stored = to
+	}
+}
+
+// raise moves the mark, unless it has changed since it was read as from, and reports whether it has not.
+func (m *verifiedMark) raise(from markState, revision uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.now != from {
+		return false
+	}
+	from.Revision = max(from.Revision, revision)
+	m.set(from)
+	return true
+}
+
+// currentMark returns the mark. Other keys or another epoch reset it.
+func (s *trustState) currentMark(snap *catalog.Snapshot) markState {
+	epoch := ""
+	if _, newest := s.known(); newest != nil {
+		epoch = newest.Epoch
+	}
+	basis := fmt.Sprintf("%x %s %s", sha256.Sum256(s.current().GetDocument()), epoch, snap.Position().GetEpoch())
+	s.mark.mu.Lock()
+	defer s.mark.mu.Unlock()
+	if s.mark.now.Basis != basis {
+		s.mark.set(markState{Basis: basis})
+	}
+	return s.mark.now
+}
+
+// failed lowers the mark below a record of the catalog that does not verify, so that the record is requested again.
+func (s *trustState) failed(rec *catalogv1.Record) {
+	s.mark.mu.Lock()
+	defer s.mark.mu.Unlock()
+	to := s.mark.now
+	to.failures++
+	if rec.GetRevision() <= to.Revision && to.Revision > 0 {
+		to.Revision = max(rec.GetRevision(), 1) - 1
+		defer s.recheck.Notify()
+	}
+	s.mark.set(to)
+}
+
+// imported checks the records of an import that are older than what the group had reached before, since keepSigned may
+// have passed their revisions.
+func (s *trustState) imported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
+	if document, _ := s.known(); document == nil {
+		return
+	}
+	for _, rec := range records {
+		if rec.GetRevision() <= reached && s.checkRecord(rec, snap) != nil {
+			s.failed(rec)
+		}
+	}
+}
