@@ -119,15 +119,13 @@ type Machine struct {
 // state is the replicated state. It points only to immutable values and copy-on-write trees, so it can be
 // copied cheaply.
 type state struct {
-	records    *btree.BTreeG[*catalogv1.Record] // by ref
-	revisions  *btree.BTreeG[*catalogv1.Record] // by revision, then ref: the same records
-	inRollouts *btree.BTreeG[inRollout]         // follows from the records
-	members    []*catalogv1.Member              // by site; the slice is replaced, never modified
-	groups     *btree.BTreeG[*catalogv1.Group]  // by path
-	settings   *catalogv1.GroupSettings         // nil until set
-	position   *catalogv1.Position              // replaced, never modified
-	ancestors  []*catalogv1.Ancestor            // replaced, never modified
-	clock      time.Time                        // zero until the first command
+	records    recordSet
+	members    []*catalogv1.Member             // by site; the slice is replaced, never modified
+	groups     *btree.BTreeG[*catalogv1.Group] // by path
+	settings   *catalogv1.GroupSettings        // nil until set
+	position   *catalogv1.Position             // replaced, never modified
+	ancestors  []*catalogv1.Ancestor           // replaced, never modified
+	clock      time.Time                       // zero until the first command
 	founded    bool
 	resync     string                    // ID of the current resync
 	resyncSeen *btree.BTreeG[Ref]        // refs that it has named
@@ -141,7 +139,6 @@ type state struct {
 	restoring string           // ID of the current restore
 	conflicts *btree.BTreeG[*catalogv1.Conflict]
 	deletions *btree.BTreeG[*catalogv1.Deletion]
-	live      int // records that are not tombstones; follows from the records
 
 	rollouts *btree.BTreeG[*catalogv1.Rollout] // by ID
 	policies []*catalogv1.Policy               // in their order; replaced, never modified
@@ -175,27 +172,11 @@ func newSeen() *btree.BTreeG[Ref] {
 	return btree.NewBTreeGOptions(func(a, b Ref) bool { return a.Compare(b) < 0 }, treeOptions)
 }
 
-func lessByRef(a, b *catalogv1.Record) bool {
-	if a.Repository != b.Repository {
-		return a.Repository < b.Repository
-	}
-	return a.Tag < b.Tag
-}
-
-func lessByRevision(a, b *catalogv1.Record) bool {
-	if a.Revision != b.Revision {
-		return a.Revision < b.Revision
-	}
-	return lessByRef(a, b)
-}
-
 // New returns an empty machine.
 func New() *Machine {
 	return &Machine{
 		state: state{
-			records:    btree.NewBTreeGOptions(lessByRef, treeOptions),
-			revisions:  btree.NewBTreeGOptions(lessByRevision, treeOptions),
-			inRollouts: btree.NewBTreeGOptions(lessInRollout, treeOptions),
+			records: newRecordSet(),
 			groups: btree.NewBTreeGOptions(func(a, b *catalogv1.Group) bool { return a.Path < b.Path },
 				treeOptions),
 			position:   &catalogv1.Position{},
@@ -346,36 +327,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	return res
 }
 
-func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
-	return s.records.Get(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag})
-}
-
 // put stores rec, which must not be modified any more, as the record of its ref.
-func (m *Machine) put(rec *catalogv1.Record) {
-	if old, replaced := m.records.Set(rec); replaced {
-		m.revisions.Delete(old)
-		eachRollout(old, m.inRollouts.Delete)
-		m.live -= liveCount(old)
-	}
-	m.revisions.Set(rec)
-	eachRollout(rec, m.inRollouts.Set)
-	m.live += liveCount(rec)
-}
-
-func (m *Machine) drop(rec *catalogv1.Record) {
-	m.records.Delete(rec)
-	m.revisions.Delete(rec)
-	eachRollout(rec, m.inRollouts.Delete)
-	m.live -= liveCount(rec)
-}
-
-// liveCount returns 1 for a live record and 0 for a tombstone.
-func liveCount(rec *catalogv1.Record) int {
-	if Tombstone(rec) {
-		return 0
-	}
-	return 1
-}
+func (m *Machine) put(rec *catalogv1.Record) { m.records.put(rec) }
 
 // moveTo sets the position, which must not be modified any more, and keeps its sum.
 func (m *Machine) moveTo(p *catalogv1.Position) {
@@ -390,9 +343,7 @@ func (m *Machine) moveTo(p *catalogv1.Position) {
 func (m *Machine) Snapshot() *Snapshot {
 	if m.snap == nil {
 		s := &Snapshot{state: m.state, sums: m.sums.Copy()}
-		s.records = m.records.Copy()
-		s.revisions = m.revisions.Copy()
-		s.inRollouts = m.inRollouts.Copy()
+		s.records = m.records.copy()
 		s.groups = m.groups.Copy()
 		s.resyncSeen = m.resyncSeen.Copy()
 		s.conflicts = m.conflicts.Copy()

@@ -78,7 +78,7 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	vanished, anyHeld := m.vanished()
 	propagated := m.propagated()
 	all := slices.Concat(vanished, propagated)
-	limit := max(deletionsFree, (m.live+len(propagated))/deletionsShare)
+	limit := max(deletionsFree, (m.records.live+len(propagated))/deletionsShare)
 	if m.level < LifecycleLevel {
 		return len(all) > limit
 	}
@@ -132,7 +132,7 @@ func (s *state) vanished() (records []*catalogv1.Record, anyHeld bool) {
 func (m *Machine) propagated() (tombstones []*catalogv1.Record) {
 	latest := m.time()
 	since := latest.Add(-deletionWindow)
-	m.revisions.Reverse(func(rec *catalogv1.Record) bool {
+	m.records.opened(m.records.byRevision.Reverse)(func(rec *catalogv1.Record) bool {
 		at := rec.PublishedAt.AsTime()
 		if m.level >= 1 {
 			// A record of a leader whose clock was ahead is not newer than those after it.

@@ -147,17 +147,6 @@ func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needs(rec.Repository, t.Descriptor.GetDigest()) })
 }
 
-// At returns the record that has a revision, or nil.
-func (s *Snapshot) At(revision uint64) *catalogv1.Record {
-	for rec := range s.Since(revision - 1) {
-		if rec.Revision == revision {
-			return rec
-		}
-		break
-	}
-	return nil
-}
-
 // expire lets records expire, or leave the catalog.
 func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if !m.founded {

@@ -88,8 +88,8 @@ func TestExpire_ThousandTagsAreNotHeld(t *testing.T) {
 		t.Error("its expiry has made an image the newest")
 	}
 	r.expireAll(true)
-	if r.live != 1 {
-		t.Errorf("%d records are no tombstones, want 1", r.live)
+	if r.records.live != 1 {
+		t.Errorf("%d records are no tombstones, want 1", r.records.live)
 	}
 }
 

@@ -118,17 +118,16 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.noteProgress(im)
 		return refs
 	}
-	var gone []*catalogv1.Record
-	m.records.Scan(func(rec *catalogv1.Record) bool {
-		if _, seen := m.resyncSeen.Get(RefOf(rec)); !seen {
-			gone = append(gone, rec)
+	var gone []Ref
+	for p := range m.records.byRef.Scan {
+		if _, seen := m.resyncSeen.Get(p.ref()); !seen {
+			gone = append(gone, p.ref())
 		}
-		return true
-	})
-	for _, rec := range gone {
-		m.drop(rec)
-		refs = append(refs, RefOf(rec))
 	}
+	for _, ref := range gone {
+		m.records.drop(ref)
+	}
+	refs = append(refs, gone...)
 	m.resync, m.resyncSeen, m.progress, m.served = "", newSeen(), nil, nil
 	if m.replacing {
 		m.accepted, m.replacing, m.pruned = "", false, 0
@@ -244,7 +243,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 		if s.replacing || s.accepted != "" && s.accepted == end.GetPosition().GetEpoch() {
 			return
 		}
-		for rec := range s.Since(0) {
+		for rec := range s.Marked() {
 			if rec.Revision > through {
 				return
 			}
@@ -270,18 +269,17 @@ func (m *Machine) prune(through uint64) ([]Ref, *Refusal) {
 	case through <= m.pruned:
 		return nil, refuse(ErrUnchanged, "pruned through revision %d already", m.pruned)
 	}
-	var old []*catalogv1.Record
-	m.revisions.Scan(func(rec *catalogv1.Record) bool {
-		stays := m.level >= LifecycleLevel && StillPurges(rec, m.time())
-		if rec.Revision <= through && Tombstone(rec) && !stays {
-			old = append(old, rec)
+	refs := []Ref{}
+	for rec := range m.records.opened(m.records.marked.Scan) {
+		if rec.Revision > through {
+			break
 		}
-		return rec.Revision <= through
-	})
-	refs := make([]Ref, 0, len(old))
-	for _, rec := range old {
-		m.drop(rec)
-		refs = append(refs, RefOf(rec))
+		if Tombstone(rec) && (m.level < LifecycleLevel || !StillPurges(rec, m.time())) {
+			refs = append(refs, RefOf(rec))
+		}
+	}
+	for _, ref := range refs {
+		m.records.drop(ref)
 	}
 	m.pruned = through
 	return refs, nil

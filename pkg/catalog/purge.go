@@ -33,14 +33,8 @@ func (s *state) purged(repository, digest string) bool {
 	})
 }
 
-func (s *state) recordsOf(repository string) (list []*catalogv1.Record) {
-	s.records.Ascend(&catalogv1.Record{Repository: repository}, func(rec *catalogv1.Record) bool {
-		if rec.Repository == repository {
-			list = append(list, rec)
-		}
-		return rec.Repository == repository
-	})
-	return list
+func (s *state) recordsOf(repository string) []*catalogv1.Record {
+	return slices.Collect(s.records.opened(s.records.of(repository)))
 }
 
 func hasDigest(rec *catalogv1.Record, digest string) bool {

@@ -138,7 +138,7 @@ func checkInvariants(t *rapid.T, s *catalog.Snapshot) {
 			t.Fatalf("revision %d after %d", rec.Revision, last)
 		}
 		last = rec.Revision
-		if got, ok := s.Get(catalog.RefOf(rec)); !ok || got != rec {
+		if got, ok := s.Get(catalog.RefOf(rec)); !ok || !proto.Equal(got, rec) {
 			t.Fatalf("%s: Get and Since differ", catalog.RefOf(rec))
 		}
 		if slices.Contains(rec.History, rec.Target.Digest) || len(rec.History) > 10 {

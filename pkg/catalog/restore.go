@@ -21,17 +21,13 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 	var refs []Ref
 	if r.Begin {
 		// The remains of an earlier attempt are dropped.
-		m.records.Scan(func(rec *catalogv1.Record) bool {
-			refs = append(refs, RefOf(rec))
-			return true
-		})
-		m.records.Clear()
-		m.revisions.Clear()
-		m.inRollouts.Clear()
+		for p := range m.records.byRef.Scan {
+			refs = append(refs, p.ref())
+		}
+		m.records = newRecordSet()
 		m.sums.Clear()
 		m.deletions.Clear()
 		m.rollouts.Clear()
-		m.live = 0
 		m.position, m.ancestors, m.founded, m.restoring = &catalogv1.Position{}, nil, false, r.Id
 		m.accepted, m.demand, m.freezesAbove, m.tokens, m.released = "", nil, nil, nil, nil
 		m.undone = nil
@@ -174,8 +170,8 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 	}
 	last := r.Ancestors[len(r.Ancestors)-1].Position.Revision
 	high := uint64(0)
-	if rec, ok := m.revisions.Max(); ok && !r.Begin {
-		high = rec.Revision
+	if p, ok := m.records.byRevision.Max(); ok && !r.Begin {
+		high = p.revision()
 	}
 	for _, rec := range r.Records {
 		high = max(high, rec.Revision)
@@ -184,12 +180,4 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 		return refuse(ErrInvalid, "a record at revision %d, beyond the saved position's %d", high, last)
 	}
 	return nil
-}
-
-func (s *state) atRevision(revision uint64) (rec *catalogv1.Record, ok bool) {
-	s.revisions.Ascend(&catalogv1.Record{Revision: revision}, func(r *catalogv1.Record) bool {
-		rec, ok = r, r.Revision == revision
-		return false
-	})
-	return rec, ok
 }

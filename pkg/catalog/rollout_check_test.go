@@ -31,7 +31,7 @@ func checkRefs(t *rapid.T, before, after *catalog.Snapshot, res catalog.Result) 
 		named[ref] = true
 	}
 	for rec := range after.Since(0) {
-		if old, _ := before.Get(catalog.RefOf(rec)); old != rec {
+		if old, _ := before.Get(catalog.RefOf(rec)); !proto.Equal(old, rec) {
 			changed[catalog.RefOf(rec)] = true
 			if rec.Revision <= before.Position().GetRevision() {
 				t.Fatalf("%s changed at revision %d", catalog.RefOf(rec), rec.Revision)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -66,62 +65,6 @@ func (s *Snapshot) Demand() *catalogv1.Scope { return s.demand }
 // Pruned returns the revision up to which tombstones were removed.
 func (s *Snapshot) Pruned() uint64 { return s.pruned }
 
-// Len returns the number of records, including tombstones.
-func (s *Snapshot) Len() int { return s.records.Len() }
-
-// Live returns the number of records that are not tombstones.
-func (s *Snapshot) Live() int { return s.live }
-
-// Get returns the record of a ref; it may be a tombstone.
-func (s *Snapshot) Get(ref Ref) (*catalogv1.Record, bool) { return s.get(ref) }
-
-// Records yields all records ordered by ref, including tombstones.
-func (s *Snapshot) Records() iter.Seq[*catalogv1.Record] {
-	return func(yield func(*catalogv1.Record) bool) { s.records.Scan(yield) }
-}
-
-// Repository yields the records of one repository ordered by tag, including tombstones.
-func (s *Snapshot) Repository(repo string) iter.Seq[*catalogv1.Record] {
-	return func(yield func(*catalogv1.Record) bool) {
-		s.records.Ascend(&catalogv1.Record{Repository: repo}, func(rec *catalogv1.Record) bool {
-			return rec.Repository == repo && yield(rec)
-		})
-	}
-}
-
-// Repositories yields the repositories that match a pattern in order, including those that have only tombstones. It
-// reads one record of each repository that begins like the pattern.
-func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
-	prefix := pattern
-	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
-		prefix = strings.TrimRight(pattern[:i], "/") // a/** matches a, too
-	}
-	return func(yield func(string) bool) {
-		for from := (&catalogv1.Record{Repository: prefix}); ; {
-			repo := ""
-			s.records.Ascend(from, func(rec *catalogv1.Record) bool {
-				repo = rec.Repository
-				return false
-			})
-			if repo == "" || !strings.HasPrefix(repo, prefix) || MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
-				return
-			}
-			from.Repository = repo + "\x00" // the least name after it
-		}
-	}
-}
-
-// Since yields the records with a higher revision than the given one, in revision order, including
-// tombstones. Each ref appears once.
-func (s *Snapshot) Since(revision uint64) iter.Seq[*catalogv1.Record] {
-	return func(yield func(*catalogv1.Record) bool) {
-		if revision+1 == 0 {
-			return
-		}
-		s.revisions.Ascend(&catalogv1.Record{Revision: revision + 1}, yield)
-	}
-}
-
 // Members returns the members of the group ordered by site, without those that were removed.
 func (s *Snapshot) Members() []*catalogv1.Member {
 	if !slices.ContainsFunc(s.members, (*catalogv1.Member).GetRemoved) {
@@ -163,14 +106,8 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if at, ok := s.sums.Get(sumAt{revision: revision}); ok {
 		return at.sum, true
 	}
-	var sum []byte
-	s.revisions.Ascend(&catalogv1.Record{Revision: revision}, func(rec *catalogv1.Record) bool {
-		if rec.Revision == revision {
-			sum = rec.Sum
-		}
-		return false
-	})
-	return sum, sum != nil
+	rec, _ := s.atRevision(revision)
+	return rec.GetSum(), rec.GetSum() != nil
 }
 
 // Foreign reports whether a position is not in this catalog's history, so that its revisions mean other changes.

@@ -231,7 +231,7 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 		return m.restoreHeader(k.Header)
 	case *catalogv1.SnapshotItem_Record:
 		if refusal = validateRecord(k.Record); refusal == nil {
-			if _, held := m.records.Get(k.Record); held {
+			if _, held := m.records.find(RefOf(k.Record)); held {
 				return corrupt("%s twice", RefOf(k.Record))
 			}
 			m.put(m.withTracesRestored(k.Record))

@@ -105,24 +105,28 @@ func (v View) Match(rec *catalogv1.Record) bool {
 // including tombstones. Each ref appears once.
 func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		for rec := range v.snap.Since(revision) {
-			if rec.Revision > v.snap.position.Revision {
-				return
-			}
-			if v.Match(rec) && !yield(Within(rec, v.group)) {
+		for p := range since(v.snap.records.byRevision, revision) {
+			if p.revision() > v.snap.position.Revision || !v.offer(p, yield) {
 				return
 			}
 		}
 	}
 }
 
+// offer yields a record if it is in the view, and reports whether to go on. It unpacks only those in scope.
+func (v View) offer(p packed, yield func(*catalogv1.Record) bool) bool {
+	if !v.all && !MatchScope(v.scope, p.ref().Repository) {
+		return true
+	}
+	rec := v.snap.records.open(p)
+	return !v.Match(rec) || yield(Within(rec, v.group))
+}
+
 // until yields the records of the view up to the given revision, newest first.
 func (v View) until(revision uint64) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		revision := min(revision, v.snap.position.Revision)
-		v.snap.revisions.Descend(&catalogv1.Record{Revision: revision + 1}, func(rec *catalogv1.Record) bool {
-			return !v.Match(rec) || yield(Within(rec, v.group))
-		})
+		v.snap.records.byRevision.Descend(packed(head(Ref{}, revision+1, 0)), func(p packed) bool { return v.offer(p, yield) })
 	}
 }
 

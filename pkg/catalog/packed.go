@@ -1,0 +1,145 @@
+package catalog
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/hex"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// packed is a record as the catalog keeps it in memory. It takes a quarter of the space of the message, and has no
+// pointers that the garbage collector must follow. It is never stored or sent.
+//
+//	8 bytes   the revision, big-endian
+//	1 byte    flags
+//	4 bytes   the length of the key
+//	key       repository, a zero byte, tag: keys sort like refs
+//	body      the other fields in the wire format, shortened; empty if the record is whole
+type packed string
+
+const packedHeader = 13
+
+// The flags of a packed record.
+const (
+	flagTombstone = 1 << iota
+	flagMarked    // see Snapshot.Marked
+	flagWhole     // the set has the message, too
+)
+
+// head returns a packed record without a body. It also serves to search.
+func head(ref Ref, revision uint64, flags byte) []byte {
+	b := make([]byte, 0, packedHeader+len(ref.Repository)+1+len(ref.Tag))
+	b = append(binary.BigEndian.AppendUint64(b, revision), flags)
+	b = binary.BigEndian.AppendUint32(b, uint32(len(ref.Repository)+1+len(ref.Tag))) //nolint:gosec // messages are smaller
+	return append(append(append(b, ref.Repository...), 0), ref.Tag...)
+}
+
+// pack packs a record. One that a rollout has touched stays whole: it may name hundreds of groups, and is read for each.
+func pack(rec *catalogv1.Record) packed {
+	var flags byte
+	if Tombstone(rec) {
+		flags |= flagTombstone
+	}
+	if rec.Deleted || Optional(rec) || IsPurge(rec) || len(rec.Releases) > 0 || PinnedDigest(rec.Tag) != "" {
+		flags |= flagMarked
+	}
+	wire, err := proto.Marshal(rec)
+	if err != nil || len(rolloutsOf(rec)) > 0 {
+		return packed(head(RefOf(rec), rec.Revision, flags|flagWhole))
+	}
+	for { // the key has the repository and the tag, which are the first two fields
+		field, _, n := protowire.ConsumeField(wire)
+		if n < 0 || field > 2 {
+			break
+		}
+		wire = wire[n:]
+	}
+	return packed(shorten(head(RefOf(rec), rec.Revision, flags), wire))
+}
+
+func (p packed) revision() uint64   { return binary.BigEndian.Uint64([]byte(p[:8])) }
+func (p packed) has(flag byte) bool { return p[8]&flag != 0 }
+
+func (p packed) key() string {
+	return string(p[packedHeader : packedHeader+binary.BigEndian.Uint32([]byte(p[9:packedHeader]))])
+}
+
+func (p packed) ref() Ref {
+	repository, tag, _ := strings.Cut(p.key(), "\x00")
+	return Ref{repository, tag}
+}
+
+// unpack returns a new message for a record that is not whole.
+func (p packed) unpack() *catalogv1.Record {
+	body := string(p[packedHeader+len(p.key()):])
+	rec := &catalogv1.Record{}
+	if err := proto.Unmarshal(lengthen(make([]byte, 0, 2*len(body)), body), rec); err != nil {
+		panic("catalog: a packed record is damaged: " + err.Error()) // pack has encoded it, in this process
+	}
+	ref := p.ref()
+	rec.Repository, rec.Tag = ref.Repository, ref.Tag
+	return rec
+}
+
+// Half of a record is media types and hexadecimal digits. In a shortened body, escape is followed by the number of a
+// word, or by minPairs or more: the number of bytes that follow, each of which stands for two digits.
+const (
+	escape   = 0xff
+	minPairs = 8
+)
+
+var words = [minPairs]string{
+	"\xff",
+	digestAlgo,
+	"application/vnd.oci.image.manifest.v1+json",
+	"application/vnd.oci.image.index.v1+json",
+	"application/vnd.docker.distribution.manifest.v2+json",
+	"application/vnd.docker.distribution.manifest.list.v2+json",
+	"application/vnd.",
+	"webhook",
+}
+
+// shorten appends any bytes to out in the short form.
+func shorten(out, in []byte) []byte {
+next:
+	for len(in) > 0 {
+		digits := 0
+		for digits < min(len(in), 2*255) && ('0' <= in[digits] && in[digits] <= '9' || 'a' <= in[digits] && in[digits] <= 'f') {
+			digits++
+		}
+		if pairs := digits / 2; pairs >= minPairs {
+			out, _ = hex.AppendDecode(append(out, escape, byte(pairs)), in[:2*pairs]) // they are digits
+			in = in[2*pairs:]
+			continue
+		}
+		for i, word := range &words {
+			if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
+				out, in = append(out, escape, byte(i)), in[len(word):]
+				continue next
+			}
+		}
+		out, in = append(out, in[0]), in[1:]
+	}
+	return out
+}
+
+// lengthen appends to out what shorten was given.
+func lengthen(out []byte, in string) []byte {
+	for {
+		i := strings.IndexByte(in, escape)
+		if i < 0 {
+			return append(out, in...)
+		}
+		n := int(in[i+1])
+		if out, in = append(out, in[:i]...), in[i+2:]; n < minPairs {
+			out = append(out, words[n]...)
+		} else {
+			out, in = hex.AppendEncode(out, []byte(in[:n])), in[n:]
+		}
+	}
+}

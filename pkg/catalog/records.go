@@ -1,0 +1,227 @@
+package catalog
+
+import (
+	"iter"
+	"strings"
+
+	"github.com/tidwall/btree"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// recordSet has the records of a catalog, and their indexes. The trees share the packed records, and are copied on write.
+type recordSet struct {
+	byRef      *btree.BTreeG[packed]
+	byRevision *btree.BTreeG[packed] // then by ref
+	marked     *btree.BTreeG[packed] // like byRevision; see Snapshot.Marked
+	// whole has the records that are not packed: once without a rollout, and once for each of their rollouts. Only
+	// headquarters has the rollouts themselves, so other groups know the refs of a rollout from here.
+	whole *btree.BTreeG[wholeRecord]
+	live  int // records that are not tombstones
+}
+
+type wholeRecord struct {
+	rollout, key string
+	rec          *catalogv1.Record
+}
+
+func newRecordSet() recordSet {
+	byRevision := func(a, b packed) bool {
+		x, y := a.revision(), b.revision()
+		return x < y || x == y && a.key() < b.key()
+	}
+	return recordSet{
+		byRef:      btree.NewBTreeGOptions(func(a, b packed) bool { return a.key() < b.key() }, treeOptions),
+		byRevision: btree.NewBTreeGOptions(byRevision, treeOptions),
+		marked:     btree.NewBTreeGOptions(byRevision, treeOptions),
+		whole: btree.NewBTreeGOptions(func(a, b wholeRecord) bool {
+			return a.rollout < b.rollout || a.rollout == b.rollout && a.key < b.key
+		}, treeOptions),
+	}
+}
+
+func (r *recordSet) copy() recordSet {
+	return recordSet{r.byRef.Copy(), r.byRevision.Copy(), r.marked.Copy(), r.whole.Copy(), r.live}
+}
+
+func rolloutsOf(rec *catalogv1.Record) (ids []string) {
+	for _, r := range rec.GetReleases() {
+		if r.GetRollout() != "" {
+			ids = append(ids, r.GetRollout())
+		}
+	}
+	return ids
+}
+
+// put stores rec, which must not be modified any more, as the record of its ref.
+func (r *recordSet) put(rec *catalogv1.Record) {
+	p := pack(rec)
+	if old, replaced := r.byRef.Set(p); replaced {
+		r.unindex(old)
+	}
+	r.byRevision.Set(p)
+	if p.has(flagMarked) {
+		r.marked.Set(p)
+	}
+	if p.has(flagWhole) {
+		for _, id := range append(rolloutsOf(rec), "") {
+			r.whole.Set(wholeRecord{id, p.key(), rec})
+		}
+	}
+	if !p.has(flagTombstone) {
+		r.live++
+	}
+}
+
+// drop removes the record of a ref.
+func (r *recordSet) drop(ref Ref) {
+	if old, found := r.byRef.Delete(packed(head(ref, 0, 0))); found {
+		r.unindex(old)
+	}
+}
+
+func (r *recordSet) unindex(p packed) {
+	r.byRevision.Delete(p)
+	if p.has(flagMarked) {
+		r.marked.Delete(p)
+	}
+	if p.has(flagWhole) {
+		for _, id := range append(rolloutsOf(r.open(p)), "") {
+			r.whole.Delete(wholeRecord{rollout: id, key: p.key()})
+		}
+	}
+	if !p.has(flagTombstone) {
+		r.live--
+	}
+}
+
+// open returns the message of a record of this set.
+func (r *recordSet) open(p packed) *catalogv1.Record {
+	if p.has(flagWhole) {
+		w, _ := r.whole.Get(wholeRecord{key: p.key()})
+		return w.rec
+	}
+	return p.unpack()
+}
+
+// opened yields the messages of records of this set.
+func (r *recordSet) opened(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		all(func(p packed) bool { return yield(r.open(p)) })
+	}
+}
+
+func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(head(ref, 0, 0))) }
+
+// of yields the records of a repository, by tag.
+func (r *recordSet) of(repository string) iter.Seq[packed] {
+	return func(yield func(packed) bool) {
+		from := packed(head(Ref{Repository: repository}, 0, 0))
+		r.byRef.Ascend(from, func(p packed) bool { return strings.HasPrefix(p.key(), from.key()) && yield(p) })
+	}
+}
+
+// since yields the records of a tree by revision that have a higher one.
+func since(tree *btree.BTreeG[packed], revision uint64) iter.Seq[packed] {
+	return func(yield func(packed) bool) {
+		if revision+1 != 0 {
+			tree.Ascend(packed(head(Ref{}, revision+1, 0)), yield)
+		}
+	}
+}
+
+func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
+	if p, ok := s.records.find(ref); ok {
+		return s.records.open(p), true
+	}
+	return nil, false
+}
+
+// atRevision returns the record that has a revision.
+func (s *state) atRevision(revision uint64) (*catalogv1.Record, bool) {
+	for p := range since(s.records.byRevision, revision-1) {
+		if p.revision() == revision {
+			return s.records.open(p), true
+		}
+		break
+	}
+	return nil, false
+}
+
+// Len returns the number of records, including tombstones.
+func (s *Snapshot) Len() int { return s.records.byRef.Len() }
+
+// Live returns the number of records that are not tombstones.
+func (s *Snapshot) Live() int { return s.records.live }
+
+// Get returns the record of a ref; it may be a tombstone. Two calls may return different, equal messages.
+func (s *Snapshot) Get(ref Ref) (*catalogv1.Record, bool) { return s.get(ref) }
+
+// At returns the record that has a revision, or nil.
+func (s *Snapshot) At(revision uint64) *catalogv1.Record {
+	rec, _ := s.atRevision(revision)
+	return rec
+}
+
+// Records yields all records ordered by ref, including tombstones. A million take about two seconds.
+func (s *Snapshot) Records() iter.Seq[*catalogv1.Record] {
+	return s.records.opened(s.records.byRef.Scan)
+}
+
+// Repository yields the records of one repository ordered by tag, including tombstones.
+func (s *Snapshot) Repository(repo string) iter.Seq[*catalogv1.Record] {
+	return s.records.opened(s.records.of(repo))
+}
+
+// Refs yields the refs and revisions of the records of Repository. That is much cheaper.
+func (s *Snapshot) Refs(repo string) iter.Seq2[Ref, uint64] {
+	return func(yield func(Ref, uint64) bool) {
+		s.records.of(repo)(func(p packed) bool { return yield(p.ref(), p.revision()) })
+	}
+}
+
+// Repositories yields the repositories that match a pattern in order, including those that have only tombstones. It
+// reads one record of each repository that begins like the pattern.
+func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
+	prefix := pattern
+	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
+		prefix = strings.TrimRight(pattern[:i], "/") // a/** matches a, too
+	}
+	return func(yield func(string) bool) {
+		for from := prefix; ; {
+			repo := ""
+			s.records.byRef.Ascend(packed(head(Ref{Repository: from}, 0, 0)), func(p packed) bool {
+				repo = p.ref().Repository
+				return false
+			})
+			if repo == "" || !strings.HasPrefix(repo, prefix) || MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
+				return
+			}
+			from = repo + "\x01" // sorts after its keys, and before any other name
+		}
+	}
+}
+
+// Since yields the records with a higher revision than the given one, in revision order, including
+// tombstones. Each ref appears once.
+func (s *Snapshot) Since(revision uint64) iter.Seq[*catalogv1.Record] {
+	return s.records.opened(since(s.records.byRevision, revision))
+}
+
+// Marked yields the tombstones, the pins, and the records that have expired or have releases, in revision order.
+// It does not read the others, which are usually nearly all.
+func (s *Snapshot) Marked() iter.Seq[*catalogv1.Record] { return s.MarkedSince(0) }
+
+// MarkedSince yields those of Marked with a higher revision than the given one.
+func (s *Snapshot) MarkedSince(revision uint64) iter.Seq[*catalogv1.Record] {
+	return s.records.opened(since(s.records.marked, revision))
+}
+
+// InRollout yields the records that have a release of a rollout, ordered by ref.
+func (s *Snapshot) InRollout(id string) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		s.records.whole.Ascend(wholeRecord{rollout: id}, func(w wholeRecord) bool {
+			return id != "" && w.rollout == id && yield(w.rec)
+		})
+	}
+}
