@@ -130,7 +130,7 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
 	var expired, unused []uint64
-	for rec := range snap.Since(0) {
+	for rec := range snap.Marked() {
 		if rules.MayLeave(rec) {
 			expired = append(expired, rec.GetRevision())
 		}

@@ -75,13 +75,8 @@ func (r *Request) names(ctx context.Context, groups []*adminv1.TreeGroup) map[st
 		}
 	}
 	names := map[string][]*repository{}
-	repo := &repository{}
-	for rec := range r.Node.Catalog().Records() { // by repository
-		name := rec.GetRepository()
-		if name == repo.name {
-			continue
-		}
-		repo = &repository{name, sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) })}
+	for name := range r.Node.Catalog().Repositories("**") {
+		repo := &repository{name, sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) })}
 		for _, m := range rules {
 			if there := m.Name(name); !slices.Contains(names[there], repo) {
 				names[there] = append(names[there], repo)

@@ -274,7 +274,7 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
 			seen, next = nil, time.Time{}
 		}
-		for rec := range snap.Since(seen.GetRevision()) {
+		for rec := range snap.MarkedSince(seen.GetRevision()) {
 			if at, ends := p.endIfDue(ctx, rec); ends && (next.IsZero() || at.Before(next)) {
 				next = at
 			}

@@ -72,15 +72,23 @@ func liveRoots(rec *catalogv1.Record) (roots []string) {
 	return roots
 }
 
-// neededByCatalog returns what the records of all repositories need, as far as their manifests are in the cache.
-func (p *Purger) neededByCatalog() *content {
-	needed := new(content)
+// neededByCatalog returns those of some digests that the records of any repository need, as far as their manifests are in
+// the cache.
+func (p *Purger) neededByCatalog(digests []string) *content {
+	asked, needed := new(content), new(content)
+	asked.include(nil, digests)
 	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, _ := p.Store.Manifest(digest)
 		return registry.Manifest(m), nil
 	}
 	for rec := range p.Node.Catalog().Records() {
-		_ = needed.add(context.Background(), cached, liveRoots(rec)...) // cached returns no error
+		var under content
+		_ = under.add(context.Background(), cached, liveRoots(rec)...) // cached returns no error
+		for d := range under.has {
+			if asked.has[d] {
+				needed.include(nil, []string{d})
+			}
+		}
 	}
 	return needed
 }

@@ -145,8 +145,7 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	if err := i.survey(ctx); err != nil {
 		return err
 	}
-	needed := i.neededByCatalog()
-	err := i.dropCached(needed)
+	needed, err := i.dropCached()
 	if i.Registry != nil {
 		err = errors.Join(i.deleteManifests(ctx), i.Registry.Releaser().Release(ctx, i.repo, i.digest), err)
 	}
@@ -190,7 +189,7 @@ func (i *image) survey(ctx context.Context) error {
 
 // dropCached removes from the spool and the cache of manifests what only this image needs. If its manifest is not known
 // here, any complete blob that no record needs may be one of its layers.
-func (i *image) dropCached(needed *content) error {
+func (i *image) dropCached() (needed *content, _ error) {
 	spool, blobs := i.Store.Spool(), i.note.Blobs
 	if len(blobs) == 0 {
 		for _, b := range spool.List() {
@@ -199,6 +198,7 @@ func (i *image) dropCached(needed *content) error {
 			}
 		}
 	}
+	needed = i.neededByCatalog(slices.Concat(blobs, i.note.Manifests))
 	var errs []error
 	for _, digest := range i.withDeltas(needed.without(blobs)) {
 		if err := spool.Remove(digest, nil); errors.Is(err, store.ErrBusy) {
@@ -207,7 +207,7 @@ func (i *image) dropCached(needed *content) error {
 			errs = append(errs, unlessAbsent(err))
 		}
 	}
-	return errors.Join(append(errs, i.Store.RemoveManifests(needed.without(i.note.Manifests)...))...)
+	return needed, errors.Join(append(errs, i.Store.RemoveManifests(needed.without(i.note.Manifests)...))...)
 }
 
 // withDeltas adds the deltas in the spool that lead to some blobs, unless an earlier pass has removed them.
@@ -342,7 +342,7 @@ func (i *image) checkCollected(ctx context.Context) (string, error) {
 	n := &i.note
 	if i.Registry != nil && len(n.Blobs) > 0 && !time.Now().Before(n.AskAt) {
 		// The image that replaces this one mostly has some of its layers.
-		for n.Blobs = i.neededByCatalog().without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
+		for n.Blobs = i.neededByCatalog(n.Blobs).without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
 			_, err := i.Registry.StatBlob(ctx, i.repo, n.Blobs[0])
 			if err == nil {
 				break

@@ -119,10 +119,15 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 	if replaced {
 		p.tasks, seen = map[catalog.Ref]*task{}, 0
 	}
-	changed := map[string]bool{}
-	for rec := range snap.Since(seen) {
-		if changed[rec.GetRepository()] = true; catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
+	for rec := range snap.MarkedSince(seen) {
+		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
 			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: view.PurgeWaits}
+		}
+	}
+	changed := map[string]bool{}
+	if !replaced { // otherwise all tasks are new
+		for rec := range snap.Since(seen) {
+			changed[rec.GetRepository()] = true
 		}
 	}
 	ended := false
