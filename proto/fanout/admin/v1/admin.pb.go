@@ -3305,7 +3305,11 @@ type ImagesRequest struct {
 	// all includes signature tags (such as sha256-….sig) and tombstones.
 	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
 	// local returns what this agent has, which may be out of date. It also works while the group has no root.
-	Local         bool `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`
+	Local bool `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`
+	// contains selects the images whose ref or digest has a text, which may be a pasted reference. Older agents ignore it.
+	Contains string `protobuf:"bytes,4,opt,name=contains,proto3" json:"contains,omitempty"`
+	// newest selects that many images, those that were published last. 0 means all. Older agents ignore it.
+	Newest        uint32 `protobuf:"varint,5,opt,name=newest,proto3" json:"newest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3359,6 +3363,20 @@ func (x *ImagesRequest) GetLocal() bool {
 		return x.Local
 	}
 	return false
+}
+
+func (x *ImagesRequest) GetContains() string {
+	if x != nil {
+		return x.Contains
+	}
+	return ""
+}
+
+func (x *ImagesRequest) GetNewest() uint32 {
+	if x != nil {
+		return x.Newest
+	}
+	return 0
 }
 
 // ImagesResponse is one record of the catalog.
@@ -4904,7 +4922,12 @@ func (x *SettleConflictResponse) GetLosers() []string {
 
 // DeletionsRequest is empty.
 type DeletionsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// limit is the size of a page. A page has all deletions of a ref, so it may be larger. 0 means no pages. Older agents
+	// ignore it.
+	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// after is next of the previous page.
+	After         string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4939,11 +4962,27 @@ func (*DeletionsRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
+func (x *DeletionsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *DeletionsRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
 // DeletionsResponse lists deletions that have not been applied to other sites.
 type DeletionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// deletions are sorted by ref and site.
-	Deletions     []*DeletionInfo `protobuf:"bytes,1,rep,name=deletions,proto3" json:"deletions,omitempty"`
+	Deletions []*DeletionInfo `protobuf:"bytes,1,rep,name=deletions,proto3" json:"deletions,omitempty"`
+	// next is empty on the last page.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4983,6 +5022,13 @@ func (x *DeletionsResponse) GetDeletions() []*DeletionInfo {
 		return x.Deletions
 	}
 	return nil
+}
+
+func (x *DeletionsResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
 }
 
 // DeletionInfo describes a tag that disappeared from one registry.
@@ -11159,13 +11205,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fheadquarters\x18\x17 \x01(\bR\fheadquarters\x12/\n" +
 	"\x05shown\x18\x18 \x01(\v2\x19.fanout.catalog.v1.RecordR\x05shown\x12<\n" +
 	"\bsettings\x18\x19 \x01(\v2 .fanout.catalog.v1.GroupSettingsR\bsettings\x128\n" +
-	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\"W\n" +
+	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\"\x8b\x01\n" +
 	"\rImagesRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
-	"\x05local\x18\x03 \x01(\bR\x05local\"\xdc\x03\n" +
+	"\x05local\x18\x03 \x01(\bR\x05local\x12\x1a\n" +
+	"\bcontains\x18\x04 \x01(\tR\bcontains\x12\x16\n" +
+	"\x06newest\x18\x05 \x01(\rR\x06newest\"\xdc\x03\n" +
 	"\x0eImagesResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1d\n" +
@@ -11282,10 +11330,13 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\asettled\x18\x04 \x01(\rR\asettled\x12\x16\n" +
-	"\x06losers\x18\x05 \x03(\tR\x06losers\"\x12\n" +
-	"\x10DeletionsRequest\"P\n" +
+	"\x06losers\x18\x05 \x03(\tR\x06losers\">\n" +
+	"\x10DeletionsRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\tR\x05after\"d\n" +
 	"\x11DeletionsResponse\x12;\n" +
-	"\tdeletions\x18\x01 \x03(\v2\x1d.fanout.admin.v1.DeletionInfoR\tdeletions\"\x99\x01\n" +
+	"\tdeletions\x18\x01 \x03(\v2\x1d.fanout.admin.v1.DeletionInfoR\tdeletions\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x99\x01\n" +
 	"\fDeletionInfo\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
