@@ -9,7 +9,9 @@
 package redial
 
 import (
+	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"net/http"
 	"sync/atomic"
@@ -43,14 +45,25 @@ func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transp
 
 // RoundTrip implements http.RoundTripper.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	pool := t.pool.Load()
+	pool, began := t.pool.Load(), time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
-		t.replace(pool)
+		if time.Since(began) >= patience || !isWithdrawn(req.Context()) {
+			t.replace(pool)
+		}
 		return nil, err
 	}
 	resp.Body = &body{resp.Body, t, pool}
 	return resp, nil
+}
+
+// patience is how long a request must have waited if its cancellation is to count as a failure.
+const patience = 2 * time.Second
+
+// isWithdrawn reports whether a request was cancelled for another reason than a timeout.
+func isWithdrawn(ctx context.Context) bool {
+	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), context.DeadlineExceeded) &&
+		!errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
 // CloseIdleConnections closes the connections without a request.

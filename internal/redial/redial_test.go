@@ -109,3 +109,25 @@ func TestSlowResponse(t *testing.T) {
 		t.Errorf("the slow response: %q, %v", got, err)
 	}
 }
+
+// TestWithdrawn: a request that its caller cancels at once says nothing about the connections.
+func TestWithdrawn(t *testing.T) {
+	t.Parallel()
+	s := redialtest.New(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Client", r.RemoteAddr)
+	}))
+	c := newClient(t, s, true)
+	client := func(ctx context.Context) string {
+		resp, err := get(ctx, c, s.URL)
+		if err != nil {
+			return ""
+		}
+		defer resp.Body.Close()
+		return resp.Header.Get("Client")
+	}
+	withdrawn, cancel := context.WithCancel(t.Context())
+	cancel()
+	if first, _, last := client(t.Context()), client(withdrawn), client(t.Context()); first == "" || last != first {
+		t.Errorf("connections: %q, then %q", first, last)
+	}
+}

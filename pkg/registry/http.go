@@ -53,10 +53,12 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 	return redial.New(cfg.Env, conf, forBlobs), nil
 }
 
-// forBlobs sets up connections for many large requests at once.
+// forBlobs sets up connections for many requests at once.
 func forBlobs(t *http.Transport) {
-	t.MaxIdleConns, t.MaxIdleConnsPerHost = 64, 64
-	t.WriteBufferSize, t.ReadBufferSize = 256<<10, 64<<10
+	// A fill has hundreds of small requests at once. Their connections must be kept, or most requests open one. Large
+	// buffers would not help: a body bypasses them.
+	t.MaxIdleConns, t.MaxIdleConnsPerHost = 512, 512
+	t.WriteBufferSize, t.ReadBufferSize = 16<<10, 16<<10
 	// A blob is stored as received; a compressed response would have another digest.
 	t.DisableCompression = true
 }
@@ -67,7 +69,7 @@ func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {
 	if tr != nil {
 		header += tr.extra
 	}
-	ctx, cancel := context.WithCancel(in.Context())
+	ctx, cancel := context.WithCancelCause(in.Context())
 	w := &watch{cancel: cancel, stall: o.stall, header: header}
 	req := in.Clone(ctx)
 	req.Header.Set("User-Agent", o.userAgent)
@@ -79,7 +81,7 @@ func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {
 	if in.GetBody != nil && in.ContentLength > 0 {
 		body, err := in.GetBody()
 		if err != nil {
-			cancel()
+			cancel(nil)
 			return nil, err
 		}
 		req.Body = &sentBody{ReadCloser: body, watch: w}
@@ -88,7 +90,7 @@ func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {
 	resp, err := o.inner.RoundTrip(req)
 	w.answer()
 	if err != nil {
-		cancel()
+		cancel(nil)
 		return nil, w.explainError(err)
 	}
 	if tr != nil && resp.StatusCode >= 400 {
@@ -102,7 +104,7 @@ func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {
 // watch cancels a request that makes no progress: for the stall time while a body is sent or read, and for
 // the header time after it was sent. There is no limit on the whole request, since a blob may have any size.
 type watch struct {
-	cancel        context.CancelFunc
+	cancel        context.CancelCauseFunc
 	stall, header time.Duration
 	fired         atomic.Bool
 
@@ -113,7 +115,7 @@ type watch struct {
 
 func (w *watch) fire() {
 	w.fired.Store(true)
-	w.cancel()
+	w.cancel(context.DeadlineExceeded)
 }
 
 // answer stops the timer for sending; a body that is still being sent has no effect on it afterwards.
@@ -175,6 +177,6 @@ func (b *gotBody) Read(p []byte) (int, error) {
 
 func (b *gotBody) Close() error {
 	b.watch.timer.Stop()
-	b.watch.cancel()
+	b.watch.cancel(nil)
 	return b.ReadCloser.Close()
 }

@@ -44,7 +44,12 @@ func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv
 		return nil, registry.Closure{}, err
 	}
 	target := &catalogv1.Descriptor{MediaType: root.MediaType, Digest: root.Digest, Size: int64(len(root.Content))}
-	closure, err := l.Platforms.Survey(ctx, get, target)
+	closure, err := l.Platforms.Survey(ctx, func(ctx context.Context, below string) (registry.Manifest, error) {
+		if below == digest {
+			return root, nil
+		}
+		return get(ctx, below)
+	}, target)
 	if err == nil {
 		err = l.remember(ctx, repo, closure)
 	}
