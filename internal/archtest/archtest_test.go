@@ -65,7 +65,8 @@ var onlyIn = []struct {
 }{
 	{"github.com/hashicorp/raft", []string{"pkg/tree"}, "only the tree runs consensus"},
 	{"github.com/hashicorp/raft-boltdb", []string{"pkg/tree"}, "only the tree has a raft log"},
-	{"go.etcd.io/bbolt", []string{"pkg/store", "pkg/tree"}, "only the store and the raft log have databases"},
+	{"go.etcd.io/bbolt", []string{"pkg/store", "pkg/tree", "internal/boltfile"},
+		"only the store and the raft log have databases"},
 	{"github.com/google/go-containerregistry", []string{"pkg/registry", "internal/pack"},
 		"registries are accessed through pkg/registry, and internal/pack writes an image"},
 	{"github.com/distribution/distribution", []string{"pkg/registry"},

@@ -12,6 +12,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/fanout-io/fanout/internal/boltfile"
 )
 
 var (
@@ -44,6 +46,7 @@ type cache struct {
 	mu      sync.RWMutex // held for writing while db is replaced
 	db      *bolt.DB     // nil if it could not be replaced
 	closed  bool
+	reads   boltfile.Reads
 
 	touchMu sync.Mutex
 	touched map[key]struct{} // manifests read since their use was last stored
@@ -119,8 +122,13 @@ func (c *cache) openDB() error {
 	}
 	var db *bolt.DB
 	err := guard(func() (err error) {
-		db, err = bolt.Open(c.path, 0o600, &bolt.Options{
-			Timeout: lockTimeout, NoSync: true, NoGrowSync: true, FreelistType: bolt.FreelistMapType})
+		for again := true; again && err == nil; {
+			db, err = bolt.Open(c.path, 0o600, &bolt.Options{
+				Timeout: lockTimeout, NoSync: true, NoGrowSync: true, FreelistType: bolt.FreelistMapType})
+			if err == nil {
+				again, err = boltfile.Compact(db, c.log)
+			}
+		}
 		if err != nil {
 			return err
 		}
@@ -165,7 +173,7 @@ func (c *cache) prepare(tx *bolt.Tx) error {
 }
 
 func (c *cache) view(op string, fn func(*bolt.Tx) error) error {
-	return c.do(op, func(db *bolt.DB) error { return db.View(fn) })
+	return c.do(op, func(db *bolt.DB) error { return db.View(counted(&c.reads, fn)) })
 }
 
 // update runs fn in the caller's goroutine, where a panic can be caught. Without a sync a commit is so short
@@ -173,7 +181,7 @@ func (c *cache) view(op string, fn func(*bolt.Tx) error) error {
 func (c *cache) update(op string, fn func(*bolt.Tx) error) error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	return c.do(op, func(db *bolt.DB) error { return db.Update(fn) })
+	return c.do(op, func(db *bolt.DB) error { return db.Update(counted(&c.reads, fn)) })
 }
 
 func (c *cache) do(op string, fn func(*bolt.DB) error) error {

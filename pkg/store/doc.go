@@ -80,6 +80,9 @@
 // values. cache.db (bbolt, not synced) holds what can: the content of the own registry, manifests and
 // checkpoints. cache.db is discarded if it is damaged, or if the machine crashed while it was open.
 //
+// Both files reuse their free pages, and Open compacts one that is mostly free. Pages that were read do not stay
+// resident. See internal/boltfile.
+//
 // # Concurrency
 //
 // Everything is safe for concurrent use. The package starts no goroutines. Lock order: entry.prepareMu, then

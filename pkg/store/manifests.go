@@ -69,7 +69,12 @@ func (s *Store) PutManifests(ms ...Manifest) error {
 }
 
 // Manifest returns a manifest after verifying its digest, or ErrNotFound.
-func (s *Store) Manifest(digest string) (Manifest, error) {
+func (s *Store) Manifest(digest string) (Manifest, error) { return s.manifest(digest, true) }
+
+// PeekManifest is Manifest for a pass over many images. It does not count as a use, so it writes nothing.
+func (s *Store) PeekManifest(digest string) (Manifest, error) { return s.manifest(digest, false) }
+
+func (s *Store) manifest(digest string, used bool) (Manifest, error) {
 	k, err := parseDigest(digest)
 	if err != nil {
 		return Manifest{}, err
@@ -95,7 +100,9 @@ func (s *Store) Manifest(digest string) (Manifest, error) {
 	if !found {
 		return Manifest{}, fmt.Errorf("%w: manifest %s", ErrNotFound, digest)
 	}
-	s.cache.touch(k)
+	if used {
+		s.cache.touch(k)
+	}
 	return m, nil
 }
 

@@ -93,11 +93,49 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 	if err != nil {
 		return fmt.Errorf("%w: state of ref %q: %w", ErrInvalid, ref, err)
 	}
-	err = s.update("meta.ref.put", func(tx *bolt.Tx) error { return tx.Bucket(bucketRefs).Put([]byte(ref), v) })
+	err = s.update("meta.ref.put", func(tx *bolt.Tx) error {
+		if r := st.Receipt; r != nil {
+			if last, known := lastReceipt(tx); known && r.At.After(last) {
+				if err := putLastReceipt(tx, r.At); err != nil {
+					return err
+				}
+			}
+		}
+		return tx.Bucket(bucketRefs).Put([]byte(ref), v)
+	})
 	if err != nil {
 		return fmt.Errorf("writing ref state: %w", err)
 	}
 	return nil
+}
+
+// LastReceipt returns the time of the latest receipt that PutRefState has stored, or zero. Only the first call for a
+// directory reads all states, and must not run beside PutRefState.
+func (s *Store) LastReceipt() (last time.Time, err error) {
+	known := false
+	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error { last, known = lastReceipt(tx); return nil })
+	if known || err != nil {
+		return last, err
+	}
+	err = s.RefStates(func(_ string, st RefState) bool {
+		if r := st.Receipt; r != nil && r.At.After(last) {
+			last = r.At
+		}
+		return true
+	})
+	if err == nil { // after a failure, as on a full disk, the next call reads them again
+		_ = s.update("meta.receipt.put", func(tx *bolt.Tx) error { return putLastReceipt(tx, last) })
+	}
+	return last, err
+}
+
+func lastReceipt(tx *bolt.Tx) (at time.Time, known bool) {
+	err := at.UnmarshalText(tx.Bucket(bucketState).Get(keyLastReceipt))
+	return at, err == nil
+}
+
+func putLastReceipt(tx *bolt.Tx, at time.Time) error {
+	return tx.Bucket(bucketState).Put(keyLastReceipt, at.AppendFormat(nil, time.RFC3339Nano))
 }
 
 // DeleteRefState removes the state of a ref. It is not an error if there is none.
@@ -140,6 +178,7 @@ func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) boo
 				}
 				items = append(items, it)
 			}
+			s.reads.Add(tx, uint32(len(items)/8))
 			next, more = slices.Clone(k), k != nil && bytes.HasPrefix(k, prefix)
 			return nil
 		})

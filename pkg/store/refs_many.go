@@ -29,6 +29,7 @@ func (s *Store) UpdateRefStates(
 		err := s.update("meta.ref.update", func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucketRefs)
 			for _, ref := range part {
+				s.reads.Add(tx, 1)
 				var st RefState
 				v := b.Get([]byte(ref))
 				if v != nil {
@@ -87,6 +88,7 @@ func (s *Store) Repositories() ([]string, error) {
 				continue
 			}
 			out = append(out, string(k[:i]))
+			s.reads.Add(tx, 1)
 			k, _ = c.Seek(append(bytes.Clone(k[:i]), ':'+1)) // skips its other tags
 		}
 		return nil

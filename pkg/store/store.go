@@ -14,6 +14,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/fanout-io/fanout/internal/boltfile"
 )
 
 const (
@@ -90,6 +92,7 @@ type Store struct {
 	dir         string
 	disk        disk
 	meta        *bolt.DB
+	reads       boltfile.Reads // of meta
 	cache       *cache
 	spool       *Spool
 	incarnation string
@@ -117,7 +120,7 @@ func Open(cfg Config) (_ *Store, err error) {
 		}
 	}()
 	// The lock on meta.db protects the whole directory: nothing else is touched before it is held.
-	lastBoot, err := s.openMeta()
+	lastBoot, err := s.openMeta(cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
@@ -148,6 +151,7 @@ var (
 	bucketValues   = []byte("values")
 	keyIncarnation = []byte("incarnation")
 	keyFormat      = []byte("format")
+	keyLastReceipt = []byte("last-receipt")
 	// meta.db: the boot in which the spool was last opened; cache.db: the boot of the checkpoints
 	keyBoot = []byte("boot")
 )
@@ -155,7 +159,7 @@ var (
 const formatVersion = "1"
 
 // openMeta returns the boot of the machine in which the spool was last opened.
-func (s *Store) openMeta() (lastBoot string, err error) {
+func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	path := filepath.Join(s.dir, "meta.db")
 	// bbolt may panic on a damaged file. Return an error that names the file.
 	defer func() {
@@ -167,7 +171,7 @@ func (s *Store) openMeta() (lastBoot string, err error) {
 	if err := s.disk.check("meta.open"); err != nil {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
-	db, err := bolt.Open(path, 0o600, &bolt.Options{
+	db, err := boltfile.Open(path, &bolt.Options{
 		Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: s.disk.noSync, NoGrowSync: s.disk.noSync})
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
@@ -182,6 +186,12 @@ func (s *Store) openMeta() (lastBoot string, err error) {
 	}
 	db.MaxBatchDelay = batchDelay
 	s.meta = db
+	switch replaced, err := boltfile.Compact(db, log); {
+	case err != nil:
+		return "", diskErr(fmt.Errorf("compacting %s: %w", path, err))
+	case replaced:
+		return s.openMeta(log)
+	}
 	err = db.Update(func(tx *bolt.Tx) error {
 		for _, b := range [][]byte{bucketState, bucketRefs, bucketValues} {
 			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
@@ -274,6 +284,7 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 	if err := s.disk.check(op); err != nil {
 		return err
 	}
+	fn = counted(&s.reads, fn)
 	if s.disk.noSync {
 		// There is no sync to share. The timer of a batch would also stop virtual time if the caller holds a mutex.
 		return dbErr(s.meta.Update(fn))
@@ -285,7 +296,15 @@ func (s *Store) view(op string, fn func(*bolt.Tx) error) error {
 	if err := s.disk.check(op); err != nil {
 		return err
 	}
-	return dbErr(s.meta.View(fn))
+	return dbErr(s.meta.View(counted(&s.reads, fn)))
+}
+
+// counted counts a transaction as one read. One that reads many pages must count them itself.
+func counted(reads *boltfile.Reads, fn func(*bolt.Tx) error) func(*bolt.Tx) error {
+	return func(tx *bolt.Tx) error {
+		reads.Add(tx, 1)
+		return fn(tx)
+	}
 }
 
 func dbErr(err error) error {

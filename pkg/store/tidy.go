@@ -26,7 +26,9 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
 		places = nil
 		c := tx.Bucket(bucketBlobs).Cursor()
+		read := s.scanning(tx)
 		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
+			read()
 			repo, _, marked := strings.Cut(string(k[len(start):]), markSign)
 			p := Place{Repository: repo, Digest: key(k).String(), Manifest: marked}
 			if !inUse(p.Digest) && (len(places) == 0 || places[len(places)-1] != p) {
@@ -46,12 +48,15 @@ func (s *Store) DropManifests(inUse func(digest string) bool) error {
 	err := s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
 		var unused []key
 		c := tx.Bucket(bucketManifestUse).Cursor()
+		read := s.scanning(tx)
 		for k, _ := c.First(); len(k) == len(key{}); k, _ = c.Next() {
+			read()
 			if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
 				unused = append(unused, key(k))
 			}
 		}
 		for _, k := range unused {
+			s.cache.reads.Add(tx, 1)
 			if err := (manifestTx{tx}).remove(k); err != nil {
 				return err
 			}
@@ -62,4 +67,15 @@ func (s *Store) DropManifests(inUse func(digest string) bool) error {
 		return fmt.Errorf("dropping manifests: %w", err)
 	}
 	return nil
+}
+
+// scanning returns a function to call for each key of a scan of the cache. It counts about one read for each page.
+func (s *Store) scanning(tx *bolt.Tx) func() {
+	const keysPerPage = 32
+	keys := 0
+	return func() {
+		if keys++; keys%keysPerPage == 0 {
+			s.cache.reads.Add(tx, 1)
+		}
+	}
 }

@@ -27,6 +27,16 @@ func (s *Store) Values(prefix string) (map[string][]byte, error) {
 	return out, nil
 }
 
+// HasValues reports whether any key has a prefix.
+func (s *Store) HasValues(prefix string) (has bool, err error) {
+	err = s.view("meta.value.list", func(tx *bolt.Tx) error {
+		k, _ := tx.Bucket(bucketValues).Cursor().Seek([]byte(prefix))
+		has = k != nil && bytes.HasPrefix(k, []byte(prefix))
+		return nil
+	})
+	return has, err
+}
+
 // PutValues stores several values at once, or none if it fails. nil removes a key.
 func (s *Store) PutValues(values map[string][]byte) error {
 	for key, v := range values {

@@ -31,7 +31,7 @@ const (
 
 // raftStores are what raft keeps on disk.
 type raftStores struct {
-	bolt  *raftboltdb.BoltStore
+	bolt  *raftio.File
 	disk  *raftio.Disk // bolt as raft uses it
 	snaps *raft.FileSnapshotStore
 }
@@ -42,11 +42,11 @@ func (n *Node) openStores() (*raftStores, error) {
 		return nil, fmt.Errorf("making %s: %w", dir, err)
 	}
 	path := filepath.Join(dir, "raft.db")
-	bolt, err := raftboltdb.New(raftboltdb.Options{
+	bolt, err := raftio.OpenFile(raftboltdb.Options{
 		Path: path, NoSync: n.cfg.Env.NoSync,
 		BoltOptions: &bbolt.Options{Timeout: 2 * time.Second, NoFreelistSync: true,
 			FreelistType: bbolt.FreelistMapType, NoSync: n.cfg.Env.NoSync, NoGrowSync: n.cfg.Env.NoSync},
-	})
+	}, n.log)
 	if err != nil {
 		return nil, fmt.Errorf("opening the raft log %s (does another agent use it?): %w", path, err)
 	}

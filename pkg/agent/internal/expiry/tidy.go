@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"hash/maphash"
@@ -14,8 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// maxChecked bounds the entries of the index that the registry is asked for in one round.
-const maxChecked = 10_000
+const (
+	// maxChecked is the number of entries of the index that the registry is asked for in one part.
+	maxChecked = 10_000
+	// maxParts bounds the parts of one round. Another part follows while the registry has lost most of the entries, so
+	// the index shrinks faster than pushes can fill it.
+	maxParts = 10
+)
 
 // tidy removes from the store what is about images that are gone. The index and the manifests are caches, so an entry
 // that is removed just when it is needed again costs only a request.
@@ -27,66 +33,84 @@ func (c *Collector) tidy(ctx context.Context) error {
 	if err := c.Refs.ForgetPruned(snap); err != nil {
 		return err
 	}
-	inUse, err := c.inUse(ctx, snap)
-	if err != nil {
+	used := usage{c.Store.Store, maphash.MakeSeed(), map[uint64]bool{}}
+	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
+		used.add(st.Base)
+		return ctx.Err() == nil
+	})
+	if err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err()); err != nil {
 		return err
 	}
-	if c.Registry != nil && !c.Comparing() {
-		if err := c.tidyIndex(ctx, inUse); err != nil {
+	for part, more := 0, true; more && part < maxParts && c.Registry != nil && !c.Comparing(); part++ {
+		if more, err = c.tidyIndex(ctx, used.has); err != nil {
 			return err
 		}
 	}
-	if c.Node.Catalog().Position().GetRevision() != snap.Position().GetRevision() {
-		if inUse, err = c.inUse(ctx, c.Node.Catalog()); err != nil {
-			return err
-		}
+	now, known := c.Node.Catalog(), snap.Position().GetRevision()
+	if at := now.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
+		known = 0
 	}
-	return c.Store.DropManifests(inUse)
+	if err := used.addRecords(ctx, now, known); err != nil {
+		return err
+	}
+	return c.Store.DropManifests(used.has)
 }
 
-// inUse returns whether a digest lies under a record or under a tag that this site knows, as far as the stored
-// manifests tell. It keeps only hashes, since there may be millions.
-func (c *Collector) inUse(ctx context.Context, snap *catalog.Snapshot) (func(digest string) bool, error) {
-	var open []string
-	for rec := range snap.Records() {
-		open = append(open, rec.GetHistory()...)
+// usage has the digests under some images, as far as the stored manifests tell. It keeps only hashes, since there may be
+// millions.
+type usage struct {
+	store *store.Store
+	seed  maphash.Seed
+	read  map[uint64]bool // true for a manifest that was read
+}
+
+func (u usage) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
+
+func (u usage) has(digest string) bool {
+	_, ok := u.read[u.hash(digest)]
+	return ok
+}
+
+// addRecords adds the images of the records after a revision.
+func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uint64) error {
+	for rec := range snap.Since(after) {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		u.add(rec.GetHistory()...)
 		for _, root := range desired.Roots(rec) {
-			open = append(open, root.GetDigest())
+			u.add(root.GetDigest())
 		}
 	}
-	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
-		open = append(open, st.Base)
-		return true
-	})
-	seed, read := maphash.MakeSeed(), map[uint64]bool{} // true for a manifest that was read
-	hash := func(digest string) uint64 { return maphash.String(seed, store.Stored(digest)) }
-	for len(open) > 0 && err == nil {
-		digest := open[len(open)-1]
-		open, err = open[:len(open)-1], ctx.Err()
-		if read[hash(digest)] {
+	return nil
+}
+
+// add adds manifests with everything under them.
+func (u usage) add(digests ...string) {
+	for open := slices.Clone(digests); len(open) > 0; open = open[1:] {
+		if u.read[u.hash(open[0])] {
 			continue
 		}
-		read[hash(digest)] = true
-		m, _ := c.Store.Manifest(digest)
+		u.read[u.hash(open[0])] = true
+		m, _ := u.store.PeekManifest(open[0])
 		p, _ := registry.ParseManifest(registry.Manifest(m)) // nothing is known under one that can't be read
 		for _, child := range p.Children {
 			open = append(open, child.GetDigest())
 		}
 		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
-			if h := hash(b.GetDigest()); !read[h] {
-				read[h] = false
+			if h := u.hash(b.GetDigest()); !u.read[h] {
+				u.read[h] = false
 			}
 		}
 	}
-	return func(digest string) bool { _, ok := read[hash(digest)]; return ok }, err
 }
 
 // tidyIndex forgets the blobs and manifests that are not in use, and that the registry no longer has. What it still has
-// can be mounted instead of fetched.
-func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) error {
+// can be mounted instead of fetched. It reports whether another part should follow.
+func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
 	places, err := c.Store.Places(c.tidied, maxChecked, inUse)
 	if err != nil {
-		return err
+		return false, err
 	}
 	pace := work.NewPace(maxChecked, c.Config.Sweep.Interval, nil)
 	gone := map[string][]string{}
@@ -105,10 +129,12 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) erro
 	if err == nil && len(places) < maxChecked {
 		c.tidied = ""
 	}
+	forgotten := 0
 	for name, digests := range gone {
+		forgotten += len(digests)
 		err = errors.Join(err, c.Store.ForgetAll(name, digests...))
 	}
-	return err
+	return c.tidied != "" && forgotten > maxChecked/2, err
 }
 
 // find returns ErrNotFound if the registry does not have what an entry of the index says.

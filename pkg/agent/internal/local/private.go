@@ -172,8 +172,8 @@ func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 
 // HasPrivateHolds reports whether content of a repository may be in registry.HeldRepository.
 func (r *Registry) HasPrivateHolds(repo string) bool {
-	holds, _ := r.Store.Values(privateKeys + repo + "@")
-	return len(holds) > 0
+	has, _ := r.Store.HasValues(privateKeys + repo + "@")
+	return has
 }
 
 // MayBeHeld reports whether an error means that a repository lacks content that a private hold may have.

@@ -66,6 +66,9 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 	return out
 }
 
+// LastReceipt returns when this site last delivered an image, or zero. Call it before deliveries begin.
+func (t *Table) LastReceipt() (time.Time, error) { return t.deps.Store.LastReceipt() }
+
 // BySize returns the sites that sent bytes, the largest sender first.
 func BySize(sent map[string]int64) []string {
 	return slices.SortedFunc(maps.Keys(sent), func(x, y string) int {

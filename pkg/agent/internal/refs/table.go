@@ -34,6 +34,7 @@ type Store interface {
 	UpdateRefStates(refs []string, change func(string, store.RefState, bool) (store.RefState, bool)) error
 	RefStates(yield func(ref string, st store.RefState) bool) error
 	RefStatesOf(repo string, yield func(tag string, st store.RefState) bool) error
+	LastReceipt() (time.Time, error)
 	Values(prefix string) (map[string][]byte, error)
 	PutValue(key string, value []byte) error
 }

@@ -72,13 +72,7 @@ func (m *Measures) Register(to prometheus.Registerer, counts *metrics.Counts) er
 
 // rememberSuccess sets the time of the last delivery, from before this start.
 func (m *Measures) rememberSuccess(lastSuccess prometheus.Gauge) error {
-	var last time.Time
-	err := m.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
-		if r := st.Receipt; r != nil && r.At.After(last) {
-			last = r.At
-		}
-		return true
-	})
+	last, err := m.Refs.LastReceipt()
 	if !last.IsZero() {
 		lastSuccess.Set(float64(last.UnixNano()) / float64(time.Second))
 	}

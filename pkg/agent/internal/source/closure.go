@@ -116,7 +116,7 @@ func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest strin
 // cache.
 func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		m, err := l.Store.Manifest(digest)
+		m, err := l.Store.PeekManifest(digest)
 		return registry.Manifest(m), err
 	}
 	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, rec.GetTarget())

@@ -1,0 +1,110 @@
+// Package boltfile keeps the disk space and the resident memory of a bbolt database in proportion to its use.
+//
+// bbolt reuses free pages but never returns them, so Compact replaces the file when an agent starts. The copy is
+// synced before it is renamed, and the old file stays locked until then. After a crash the name has one of two equal
+// databases, and the next Compact removes what is left of a copy.
+package boltfile
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"sync/atomic"
+
+	bolt "go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
+)
+
+const (
+	// small is the size in bytes up to which a database is neither compacted nor released.
+	small = 8 << 20
+	// copyPart is the number of bytes that are copied in one transaction.
+	copyPart = 4 << 20
+	// releaseEvery is the number of reads after which pages are released. The kernel maps 64 KiB for each fault.
+	releaseEvery = 256
+)
+
+// Open is bolt.Open. It also returns ErrTimeout if another process has replaced the file while this one waited for
+// the lock, since a lock on the old file keeps nobody out.
+func Open(path string, options *bolt.Options) (*bolt.DB, error) {
+	before, _ := os.Stat(path)
+	db, err := bolt.Open(path, 0o600, options)
+	if err != nil {
+		return nil, err
+	}
+	if now, _ := os.Stat(path); before != nil && !os.SameFile(before, now) {
+		return nil, errors.Join(berrors.ErrTimeout, db.Close())
+	}
+	return db, nil
+}
+
+// Compact replaces the file of a database if most of it is free. Nothing else may use db meanwhile. If replaced is
+// true, db is closed, and the caller must open it again unless there is an error. A copy that fails, as on a full disk,
+// is only logged.
+func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
+	path, err := filepath.EvalSymlinks(db.Path())
+	if err != nil {
+		return false, err
+	}
+	temp := path + ".compact"
+	_ = os.Remove(temp)
+	var size int64
+	if err := db.View(func(tx *bolt.Tx) error { size = tx.Size(); return nil }); err != nil {
+		return false, err
+	}
+	stats := db.Stats()
+	free := int64(stats.FreePageN+stats.PendingPageN) * int64(db.Info().PageSize)
+	if free <= small || free <= size/2 {
+		return false, nil
+	}
+	if err := replace(db, temp, path); err != nil {
+		_ = os.Remove(temp)
+		log.Warn("a database keeps its free space until the next start", "path", path, "error", err)
+		return false, nil
+	}
+	log.Info("compacted a database", "path", path, "freed", free)
+	// Without this sync, a power failure could bring the old file back after the new one was written to.
+	dir, err := os.Open(filepath.Dir(path))
+	if err == nil {
+		err = errors.Join(dir.Sync(), dir.Close())
+	}
+	return true, errors.Join(err, db.Close())
+}
+
+func replace(db *bolt.DB, temp, path string) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() { // bbolt panics on a damaged page
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%v", p)
+		}
+	}()
+	to, err := bolt.Open(temp, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true})
+	if err != nil {
+		return err
+	}
+	err = bolt.Compact(to, db, copyPart)
+	if err == nil {
+		err = to.Sync()
+	}
+	if err = errors.Join(err, to.Close()); err != nil {
+		return err
+	}
+	return os.Rename(temp, path)
+}
+
+// Reads counts the reads of a database. bbolt maps the whole file, and each page that was ever read counts as resident
+// memory of the process. So Reads releases them from time to time. They stay in the kernel's page cache.
+type Reads struct{ n atomic.Uint32 }
+
+// Add counts n reads in a transaction that is still open. So the mapping can't move while it is released.
+func (r *Reads) Add(tx *bolt.Tx, n uint32) {
+	if r.n.Add(n) < releaseEvery {
+		return
+	}
+	if r.n.Store(0); tx.Size() > small {
+		release(tx.DB().Info().Data, tx.Size())
+	}
+}

@@ -1,0 +1,67 @@
+package raftio
+
+import (
+	"errors"
+	"log/slog"
+	"reflect"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+
+	"github.com/fanout-io/fanout/internal/boltfile"
+)
+
+// File is the raft log's file. The log grows to the size of a snapshot, so its pages must not stay resident.
+type File struct {
+	*raftboltdb.BoltStore
+	db    *bbolt.DB
+	reads boltfile.Reads
+}
+
+// OpenFile opens the file, and compacts it if most of it is free.
+func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
+	store, err := raftboltdb.New(options)
+	if err != nil {
+		return nil, err
+	}
+	// BoltStore has no method that returns its database.
+	conn := reflect.ValueOf(store).Elem().FieldByName("conn")
+	if !conn.IsValid() || conn.Type() != reflect.TypeFor[*bbolt.DB]() {
+		return nil, errors.Join(errors.New("this version of raft-boltdb is not supported"), store.Close())
+	}
+	f := &File{BoltStore: store, db: (*bbolt.DB)(conn.UnsafePointer())}
+	switch replaced, err := boltfile.Compact(f.db, log); {
+	case err != nil:
+		return nil, errors.Join(err, store.Close())
+	case replaced:
+		return OpenFile(options, log)
+	}
+	f.count(manyReads) // bbolt has read all pages, to find the free ones
+	return f, nil
+}
+
+// manyReads is more than it takes to release the pages.
+const manyReads = 1 << 20
+
+func (f *File) count(reads uint32) {
+	_ = f.db.View(func(tx *bbolt.Tx) error { f.reads.Add(tx, reads); return nil }) // fails only after Close
+}
+
+// GetLog implements raft.LogStore.
+func (f *File) GetLog(index uint64, log *raft.Log) error {
+	defer func() { f.count(1 + uint32(len(log.Data)>>16)) }()
+	return f.BoltStore.GetLog(index, log)
+}
+
+// StoreLogs implements raft.LogStore. It reads the page to which it appends.
+func (f *File) StoreLogs(logs []*raft.Log) error {
+	defer f.count(4)
+	return f.BoltStore.StoreLogs(logs)
+}
+
+// DeleteRange implements raft.LogStore.
+func (f *File) DeleteRange(first, last uint64) error {
+	defer f.count(manyReads)
+	return f.BoltStore.DeleteRange(first, last)
+}
