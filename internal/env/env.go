@@ -3,7 +3,7 @@
 // The agent and its libraries reach the network only through an Env. Production uses Real. Tests pass one whose
 // network is in memory, so that whole agents run in the virtual time of testing/synctest.
 //
-// An Env has no clock, because synctest replaces the one of package time. It has no directory, because the
+// An Env has no timers, because synctest replaces those of package time. It has no directory, because the
 // configuration names it. Keys and tokens use crypto/rand, never an Env.
 package env
 
@@ -18,7 +18,8 @@ import (
 )
 
 // Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy may be nil. The methods of a nil Env use the real surroundings.
+// once the Env is in use. Only Proxy, DiskFault and Clock may be nil. The methods of a nil Env use the real
+// surroundings.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -28,6 +29,11 @@ type Env struct {
 	Proxy func(*http.Request) (*url.URL, error)
 	// DiskSpace returns the free and the total bytes of the disk that holds dir. ok is false if they are unknown.
 	DiskSpace func(dir string) (free, total int64, ok bool)
+	// DiskFault is called before operations on the store and on the raft log, with a label such as "meta.ref.put"
+	// or "raft.append". An error replaces the operation.
+	DiskFault func(op string) error
+	// Clock replaces the time of day. See Now.
+	Clock func() time.Time
 	// Rand is the source of jitter and shuffles. See Seeded.
 	Rand *rand.Rand
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
@@ -51,6 +57,15 @@ func (e *Env) OrReal() *Env {
 		return Real()
 	}
 	return e
+}
+
+// Now returns the time of day for what other machines will read, such as a command. It can jump, so it is not for
+// measuring how long something takes.
+func (e *Env) Now() time.Time {
+	if e == nil || e.Clock == nil {
+		return time.Now()
+	}
+	return e.Clock()
 }
 
 // DialWithin returns a Dial that gives up after a timeout.

@@ -222,7 +222,7 @@ func (a *Agent) load() (err error) {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
 	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"),
-		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger, NoSync: a.env.NoSync})
+		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger, NoSync: a.env.NoSync, Fault: a.env.DiskFault})
 	return err
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
@@ -86,8 +85,8 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 	}
 	a.pins.Notice(ev)
 	at := ev.Time
-	if at.IsZero() || at.After(time.Now()) {
-		at = time.Now()
+	if now := a.env.Now(); at.IsZero() || at.After(now) {
+		at = now
 	}
 	change := publish.Announcement{Deleted: ev.Action == registry.ActionDelete, Digest: ev.Digest, At: at}
 	if change.Deleted && a.Config.Headquarters() {

@@ -111,7 +111,7 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer for metrics; nil: no metrics.
 	Registerer prometheus.Registerer
-	// Env replaces the network of raft, fsync and randomness in tests; nil: the real ones.
+	// Env replaces the network of raft, its disk, the time of commands and randomness in tests; nil: the real ones.
 	Env *env.Env
 }
 

@@ -5,10 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -40,33 +37,9 @@ var ReadHello = readHello
 
 // FailDisk calls fault before every write to the raft log. Call it before Run.
 func (n *Node) FailDisk(fault func() error) {
-	n.wrapLog = func(s raftio.Store) raftio.Store { return &faultyStore{s, fault} }
-}
-
-type faultyStore struct {
-	raftio.Store
-	fault func() error
-}
-
-func (f *faultyStore) StoreLogs(logs []*raft.Log) error {
-	if err := f.fault(); err != nil {
-		return err
-	}
-	return f.Store.StoreLogs(logs)
-}
-
-func (f *faultyStore) Set(key, value []byte) error {
-	if err := f.fault(); err != nil {
-		return err
-	}
-	return f.Store.Set(key, value)
-}
-
-func (f *faultyStore) SetUint64(key []byte, value uint64) error {
-	if err := f.fault(); err != nil {
-		return err
-	}
-	return f.Store.SetUint64(key, value)
+	e := *n.cfg.Env
+	e.DiskFault = func(string) error { return fault() }
+	n.cfg.Env = &e
 }
 
 // CheckFromParent validates a message from a parent as a child of headquarters does.

@@ -127,7 +127,7 @@ func (l *leadership) run() {
 	}
 	n := l.n
 	n.log.Info("this site is now the root", "term", l.raft.CurrentTerm())
-	if ahead := time.Until(n.Catalog().Clock()); ahead > clockWarning {
+	if ahead := n.Catalog().Clock().Sub(n.cfg.Env.Now()); ahead > clockWarning {
 		n.log.Warn("the clock here is behind the times in the catalog", "reason",
 			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
 	}

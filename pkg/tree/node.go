@@ -96,8 +96,6 @@ type Node struct {
 	// campaign starts an election immediately.
 	campaign func(context.Context)
 	stopped  chan struct{}
-	// wrapLog is set by tests to inject faults into the raft log.
-	wrapLog func(raftio.Store) raftio.Store
 
 	mu      sync.Mutex
 	started bool

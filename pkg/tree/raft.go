@@ -54,11 +54,7 @@ func (n *Node) openStores() (*raftStores, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("opening the raft snapshots in %s: %w", dir, err), bolt.Close())
 	}
-	var written raftio.Store = bolt
-	if n.wrapLog != nil {
-		written = n.wrapLog(bolt)
-	}
-	disk := raftio.NewDisk(written, n.log, n.canYieldLeadership, n.diskChanged)
+	disk := raftio.NewDisk(bolt, n.cfg.Env.DiskFault, n.log, n.canYieldLeadership, n.diskChanged)
 	n.disk.Store(disk)
 	return &raftStores{bolt: bolt, disk: disk, snaps: snaps}, nil
 }

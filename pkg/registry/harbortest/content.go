@@ -14,9 +14,9 @@ type repository struct {
 }
 
 // putTag moves a tag. Putting the digest that it shows does not renew its push time.
-func (r *repository) putTag(tag, digest string) {
+func (r *repository) putTag(tag, digest string, now time.Time) {
 	if r.tags[tag] != digest {
-		r.tags[tag], r.pushTimes[tag] = digest, time.Now()
+		r.tags[tag], r.pushTimes[tag] = digest, now
 	}
 }
 
@@ -80,7 +80,7 @@ func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string
 	r, digest := h.repo(repo), digestOf(content)
 	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content}
 	if tag != "" {
-		r.putTag(tag, digest)
+		r.putTag(tag, digest, h.cfg.Now())
 	}
 	h.touch(repo)
 	return digest

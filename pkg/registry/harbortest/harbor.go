@@ -53,6 +53,8 @@ type Config struct {
 	HookTransport http.RoundTripper
 	// CloudEvents selects that format for webhooks.
 	CloudEvents bool
+	// Now returns the time of a push, for webhooks and the API; nil: time.Now.
+	Now func() time.Time
 	// Knobs are the initial settings.
 	Knobs Knobs
 }
@@ -181,6 +183,9 @@ func New(cfg Config) *Harbor {
 	}
 	if cfg.Password == "" {
 		cfg.Password = "secret"
+	}
+	if cfg.Now == nil {
+		cfg.Now = time.Now
 	}
 	return &Harbor{
 		cfg: cfg, hooks: newHooks(cfg), done: make(chan struct{}), knobs: cfg.Knobs, password: cfg.Password,

@@ -28,7 +28,8 @@ type Store interface {
 // free space.
 type Disk struct {
 	Store
-	log *slog.Logger
+	fault func(op string) error // see env.Env.DiskFault
+	log   *slog.Logger
 	// canYield reports whether raft may see that an append failed, and give up its leadership.
 	canYield func() bool
 	// changed is called when writes begin to fail or succeed again.
@@ -40,9 +41,9 @@ type Disk struct {
 	lastErr error
 }
 
-// NewDisk returns a Disk that writes to store.
-func NewDisk(store Store, log *slog.Logger, yields func() bool, changed func()) *Disk {
-	return &Disk{Store: store, log: log, canYield: yields, changed: changed,
+// NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
+func NewDisk(store Store, fault func(op string) error, log *slog.Logger, yields func() bool, changed func()) *Disk {
+	return &Disk{Store: store, fault: fault, log: log, canYield: yields, changed: changed,
 		stopped: make(chan struct{})}
 }
 
@@ -74,11 +75,22 @@ func (d *Disk) note(err error) {
 	d.changed()
 }
 
+// try writes once.
+func (d *Disk) try(op string, write func() error) (err error) {
+	if d.fault != nil {
+		err = d.fault(op)
+	}
+	if err == nil {
+		err = write()
+	}
+	d.note(err)
+	return err
+}
+
 // retry writes until it succeeds or stop is called.
-func (d *Disk) retry(write func() error) error {
+func (d *Disk) retry(op string, write func() error) error {
 	for {
-		err := write()
-		d.note(err)
+		err := d.try(op, write)
 		if err == nil {
 			return nil
 		}
@@ -92,12 +104,11 @@ func (d *Disk) retry(write func() error) error {
 
 // StoreLogs implements raft.LogStore.
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
+	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
-		err := d.Store.StoreLogs(logs)
-		d.note(err)
-		return err
+		return d.try("raft.append", write)
 	}
-	return d.retry(func() error { return d.Store.StoreLogs(logs) })
+	return d.retry("raft.append", write)
 }
 
 // StoreLog implements raft.LogStore.
@@ -105,7 +116,7 @@ func (d *Disk) StoreLog(log *raft.Log) error { return d.StoreLogs([]*raft.Log{lo
 
 // Set implements raft.StableStore.
 func (d *Disk) Set(key, value []byte) error {
-	return d.retry(func() error { return d.Store.Set(key, value) })
+	return d.retry("raft.set", func() error { return d.Store.Set(key, value) })
 }
 
 // SetUint64 implements raft.StableStore. It doesn't write a value that is already stored, so that raft can
@@ -114,7 +125,7 @@ func (d *Disk) SetUint64(key []byte, value uint64) error {
 	if held, err := d.GetUint64(key); err == nil && held == value {
 		return nil
 	}
-	err := d.retry(func() error { return d.Store.SetUint64(key, value) })
+	err := d.retry("raft.set", func() error { return d.Store.SetUint64(key, value) })
 	if err != nil {
 		// Raft would panic, but it is being stopped: end its goroutine instead.
 		runtime.Goexit()
