@@ -26,13 +26,17 @@ func (t *site) checkMove(name, digest string) {
 	defer s.mu.Unlock()
 	f, img := s.refs[name], s.images[digest]
 	switch {
-	case !t.group.demands(repo):
+	case !t.group.mayGet(repo):
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
 	case digest != "" && (img == nil || img.repo != repo):
 		s.violated("unchanged: %s shows %s as %s, which nobody has pushed", t.name, name, digest)
 	case registry.IsHoldTag(tag):
 	case f == nil || !slices.Contains(f.values[t.group], digest):
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
+	case digest == "" && t.group.trims && !f.isPin():
+		f.shown[t] = append(f.shown[t], "") // checkKept judges what remains
+	case f.forgotten:
+		s.violated("least reach: %s has moved %s, although it knows that the tag has expired", t.name, name)
 	case !slices.Contains(f.values[t.group][f.reached[t]:], digest):
 		s.violated("monotonic: %s has moved %s back to %s, from number %d of %v",
 			t.name, name, short(digest), f.reached[t], shorts(f.values[t.group]))
@@ -40,7 +44,7 @@ func (t *site) checkMove(name, digest string) {
 		s.violated("complete: %s has moved, but %v", name, t.lacks(img))
 	default:
 		f.reached[t] += slices.Index(f.values[t.group][f.reached[t]:], digest)
-		f.shown[t], f.lost[t] = append(f.shown[t], digest), false
+		f.shown[t], f.lost[t], t.moved = append(f.shown[t], digest), false, time.Now()
 		fmt.Fprintf(s, "%s %s shows %s as %s\n", time.Now().UTC().Format(clock), t.name, name, short(digest))
 	}
 }
@@ -86,6 +90,11 @@ func (s *sim) settled() func(f *ref, revision uint64) bool {
 	}
 }
 
+// follows reports whether the site must show a ref's last value. s.mu is held.
+func (t *site) follows(f *ref) bool {
+	return t.group.demands(f.repo) && !(t.group.wavers && isSecret(f.repo)) && !t.excused(f)
+}
+
 // checkTree checks that a site is called synced only if it is, and that a group knows only its subtree.
 func (s *sim) checkTree(r *rand.Rand) {
 	at, settled := s.asked(r), s.settled()
@@ -106,7 +115,7 @@ func (s *sim) checkTree(r *rand.Rand) {
 				}
 				for _, f := range s.allRefs() {
 					want := f.last(t.group)
-					if settled(f, tree.GetGroups()[0].GetRevision()) && t.shows(f) != want && !f.lost[t] {
+					if t.follows(f) && settled(f, tree.GetGroups()[0].GetRevision()) && t.shows(f) != want && !f.lost[t] {
 						s.violated("explained: %s reports %s as synced, but it shows %s as %s, not %s: %v",
 							at.name, t.name, f.name, short(t.shows(f)), short(want), m)
 					}
@@ -136,7 +145,7 @@ func (s *sim) checkWhere(r *rand.Rand) {
 			}
 			// A report is old news, so the tag may have moved on, or a fault may have removed it.
 			once := digest == "" || slices.Contains(f.shown[t], digest)
-			if !once || settled(f, where.GetRevision()) && !f.lost[t] {
+			if !once || t.follows(f) && settled(f, where.GetRevision()) && !f.lost[t] {
 				s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
 					at.name, f.name, short(t.shows(f)), claim)
 			}
@@ -147,14 +156,28 @@ func (s *sim) checkWhere(r *rand.Rand) {
 // checkCatalog checks that a group has no record that neither it nor a group below it subscribes to.
 func (s *sim) checkCatalog(r *rand.Rand) {
 	at := pick(r, s.sites...)
-	ctx, cancel := s.call()
+	secrets, _ := at.secrets()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(secrets) > 0 && !at.group.mayGet(secrets[0]) {
+		s.violated("least reach: %s has the records of %v", at.name, secrets)
+	}
+}
+
+// secrets returns the refs in the site's catalog that not all groups subscribe to. A group keeps its tombstones
+// when it no longer subscribes, since a member may still have to apply them.
+func (t *site) secrets() (refs []string, err error) {
+	ctx, cancel := t.s.call()
 	defer cancel()
-	records, _ := all((*process).Images)(at.running(), ctx, &adminv1.ImagesRequest{All: true, Local: true})
+	records, err := all((*process).Images)(t.running(), ctx, &adminv1.ImagesRequest{All: true, Local: true})
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	for _, rec := range records {
-		if !at.group.demands(rec.GetRef()) {
-			s.violated("least reach: %s has the record of %s", at.name, rec.GetRef())
+		if isSecret(rec.GetRef()) && !(rec.GetDeleted() && t.group.wavered) {
+			refs = append(refs, rec.GetRef())
 		}
 	}
+	return refs, err
 }
 
 // checkSpool checks the size of the blobs in one spool.
@@ -193,12 +216,18 @@ func (s *sim) equal() error {
 	var errs []error
 	for _, f := range s.allRefs() {
 		for _, t := range withRegistry(s.sites) {
+			if !t.follows(f) {
+				continue
+			}
 			if got, want := t.shows(f), f.last(t.group); got != want {
 				errs = append(errs, fmt.Errorf("%s shows %s as %s, not %s", t.name, f.name, short(got), short(want)))
 			} else if got != "" {
 				errs = append(errs, t.lacks(s.images[got]))
 			}
 		}
+	}
+	for _, t := range withRegistry(s.sites) {
+		errs = append(errs, t.checkKept(), t.checkPurged())
 	}
 	return errors.Join(errs...)
 }

@@ -71,16 +71,7 @@ func crashWhileWriting(s *sim, r *rand.Rand) action {
 
 func restartAgent(s *sim, r *rand.Rand) action {
 	t := pick(r, s.sites...)
-	return s.fault(r, t.group, t.name, "stop "+t.name, func() {
-		p := t.running()
-		t.readCounters()
-		p.stop()
-		select {
-		case <-p.stopped:
-		case <-time.After(time.Minute):
-			s.fail("bounded: %s has not stopped within a minute", t.name)
-		}
-	}, t.boot)
+	return s.fault(r, t.group, t.name, "stop "+t.name, t.stop, t.boot)
 }
 
 func stopRegistry(s *sim, r *rand.Rand) action {

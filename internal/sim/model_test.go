@@ -11,6 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
+const pinPrefix = "fanout-pin."
+
 // ref is what clients have done to a tag, and how far each site has followed. The model never asks the catalog
 // what is right.
 type ref struct {
@@ -29,6 +31,10 @@ type ref struct {
 	revision uint64
 	// changes counts the changes that have begun.
 	changes int
+	// expired is set when headquarters' registries have deleted the tag, and forgotten when all sites know that.
+	expired, forgotten bool
+	// version is the place of the tag among those of its repository; 0 if the model does not know it.
+	version int
 }
 
 // ref returns the model of a tag, given as REPOSITORY:TAG.
@@ -63,20 +69,33 @@ func (s *sim) current(f *ref) (digest string) {
 	return digest
 }
 
-// expect notes that a change begins, which gives a digest to those of the groups that subscribe to the ref.
+// expect notes that a change begins, which gives a digest to some groups, if they subscribe to the ref.
 func (s *sim) expect(f *ref, digest string, groups ...*group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.changing = true
+	f.changing, f.expired, f.forgotten = true, false, false
+	if img := s.images[digest]; img != nil {
+		img.purged = false
+	}
 	f.changes++
 	for _, g := range groups {
-		if g.demands(f.repo) && f.last(g) != digest {
+		if f.last(g) != digest {
 			f.values[g] = append(f.values[g], digest)
 		}
 	}
 }
 
 func (t *site) shows(f *ref) string { return t.registry.Tag(f.repo, f.tag) }
+
+func (f *ref) String() string { return f.name }
+
+func (f *ref) isPin() bool { return strings.HasPrefix(f.tag, pinPrefix) }
+
+// excused reports whether the site lacks a tag for a good reason: subscribe.keep may leave it out, or it has expired
+// and the site did not have it then. s.mu is held.
+func (t *site) excused(f *ref) bool {
+	return t.shows(f) == "" && (t.group.trims && !f.isPin() || f.expired && (len(f.shown[t]) == 0 || f.lost[t]))
+}
 
 // image is an image or an index in one repository, with its signatures.
 type image struct {
@@ -89,6 +108,8 @@ type image struct {
 	tar []byte
 	// keep counts the reasons, besides being a ref's last value, for which the image may be needed again.
 	keep int
+	// purged is set from a purge until the next push.
+	purged bool
 }
 
 // baseLayers are shared between all images and repositories.

@@ -17,9 +17,6 @@ import (
 	"github.com/fanout-io/fanout/internal/world"
 )
 
-// patience is how long anything may take. All faults end within minutes.
-const patience = 20 * time.Minute
-
 // sim is one run.
 type sim struct {
 	t      *testing.T
@@ -35,6 +32,7 @@ type sim struct {
 
 	// These do not change after start.
 	tls      bool
+	expires  bool     // headquarters does not propagate deletions
 	groups   []*group // parents first
 	sites    []*site
 	schedule []action
@@ -46,6 +44,8 @@ type sim struct {
 	locks  map[string]bool
 	// rebuilt counts the layers that have come as deltas.
 	rebuilt int64
+	// versions counts the tags of pushVersions.
+	versions int
 
 	logMu sync.Mutex
 	story strings.Builder
@@ -122,7 +122,7 @@ func (s *sim) report(t *testing.T, repeat string) {
 		return
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "tree, TLS %v:\n", s.tls)
+	fmt.Fprintf(&b, "tree, TLS %v, deleted tags expire %v:\n", s.tls, s.expires)
 	for _, g := range s.groups {
 		fmt.Fprintf(&b, "  %s %+v\n", g.path, g.groupSpec)
 	}
@@ -151,8 +151,8 @@ func (s *sim) until(what string, try func() error) {
 	start := time.Now()
 	for err := try(); err != nil; err = try() {
 		waited := time.Since(start)
-		if waited > patience {
-			s.fail("convergent: after %s, this is still not so: %s: %v", patience, what, err)
+		if waited > *patience {
+			s.fail("convergent: after %s, this is still not so: %s: %v", *patience, what, err)
 		}
 		s.sleep(min(max(waited/4, 50*time.Millisecond), 5*time.Second))
 	}

@@ -21,10 +21,11 @@ import (
 )
 
 var (
-	seeds   = flag.String("sim.seed", "1", "seeds to run, such as 7, 1-100 or 3,5")
-	length  = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
-	stall   = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
-	verbose = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
+	seeds    = flag.String("sim.seed", "1", "seeds to run, such as 7, 1-100 or 3,5")
+	length   = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
+	patience = flag.Duration("sim.patience", 20*time.Minute, "virtual time that anything may take; faults end within minutes")
+	stall    = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
+	verbose  = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
 )
 
 // actions lists everything that can happen in a run. A new feature adds a row.
@@ -35,13 +36,15 @@ var actions = []struct {
 	draw func(*sim, *rand.Rand) action
 }{
 	{100, pushNew}, {120, pushAgain}, {40, pushBack}, {25, pushRivals}, {25, publishAndLose},
-	{40, unpublish}, {20, deleteInRegistry}, {60, release},
+	{40, unpublish}, {40, deleteInRegistry}, {60, release},
 
 	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember},
 
 	{70, pushEdits}, {50, applyBudget}, {30, pin},
+
+	{40, collectGarbage}, {20, pushVersions}, {25, resubscribe}, {15, purge}, {50, fillDisk}, {40, jumpClock},
 }
 
 // action is one line of a schedule.
@@ -61,6 +64,9 @@ func TestSim(t *testing.T) {
 	list, err := parseSeeds(*seeds)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400) // a run needs little memory
 	}
 	for _, seed := range list {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -141,6 +147,11 @@ func (s *sim) drawTree(r *rand.Rand) {
 	}
 	for _, g := range s.groups[1:] {
 		g.deltas = r.IntN(2) == 0
+	}
+	s.expires = r.IntN(2) == 0
+	for _, g := range s.cities() {
+		g.keep = pick(r, 0, 0, 1, 2)
+		g.trims = g.keep > 0
 	}
 }
 

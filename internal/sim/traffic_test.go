@@ -1,9 +1,7 @@
 package sim
 
 import (
-	"bufio"
 	"math/rand/v2"
-	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -43,7 +41,7 @@ func (a *traffic) carried() (bytes int64) {
 // s.mu is held.
 func (g *group) allowImage(img *image) {
 	a := &g.traffic
-	if !g.demands(img.repo) {
+	if !g.mayGet(img.repo) {
 		return
 	}
 	if a.blobs == nil {
@@ -89,7 +87,7 @@ func (s *sim) lacking(g *group) map[string][]byte {
 	for _, t := range withRegistry(g.sites) {
 		for _, img := range s.images {
 			for digest, content := range img.blobs {
-				if _, ok := t.registry.Content(img.repo, digest); !ok && g.demands(img.repo) {
+				if _, ok := t.registry.Content(img.repo, digest); !ok && g.mayGet(img.repo) {
 					blobs[digest] = content
 				}
 			}
@@ -102,16 +100,13 @@ func (s *sim) lacking(g *group) map[string][]byte {
 // bytes that a delta has saved leave the account, or they would hide a second crossing of another blob.
 func (t *site) readCounters() {
 	p := t.running()
-	transport := p.Env.Transport()
-	transport.DisableKeepAlives, transport.DisableCompression = true, true
-	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + "/metrics")
+	page, err := t.get(p, "/metrics")
 	if err != nil {
 		return // it is down
 	}
-	defer resp.Body.Close()
 	a := &t.group.traffic
-	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
-		name, value, _ := strings.Cut(lines.Text(), " ")
+	for line := range strings.SplitSeq(page, "\n") {
+		name, value, _ := strings.Cut(line, " ")
 		var total *int64
 		switch {
 		case strings.HasPrefix(name, "fanout_transfer_resent_bytes_total"):

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"os"
 	"path"
 	"path/filepath"
@@ -38,6 +39,7 @@ type groupSpec struct {
 	witness    bool
 	harbor     bool // else plain registries
 	secrets    bool // it subscribes to secret/**, too
+	keep       int  // subscribe.keep
 	fallback   bool // headquarters is its fallback parent
 	deltas     bool // it has "delta: always"
 	spool      int64
@@ -53,6 +55,10 @@ type group struct {
 	sites    []*site
 	uplink   *world.Link // Forward is the way down
 	traffic  traffic
+	// trims is set once it has had a subscribe.keep.
+	trims bool
+	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
+	wavers, wavered bool
 }
 
 // site is an agent and its registry, each on a host of its own.
@@ -68,7 +74,12 @@ type site struct {
 
 	clients int       // how many changes that were made at its registry are not in the catalog yet
 	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
-	wiped   time.Time // when its registry last lost all content
+	wiped   time.Time // when its registry last lost content
+	moved   time.Time // when a tag last moved there
+	// unsure is set if the agent has ended right after a move, until it is synced again. It does not know whether it
+	// has put that tag, so it must take a push without a notification for a rival.
+	unsure  bool
+	logFull time.Time // since when its raft log can't be written; zero if it can
 }
 
 // process is one run of an agent.
@@ -76,6 +87,7 @@ type process struct {
 	*world.Process
 	adminv1.AdminServiceClient
 	dataDir string
+	began   time.Time
 	stop    func() // begins a clean stop
 	stopped chan struct{}
 	crashed atomic.Bool
@@ -83,6 +95,10 @@ type process struct {
 }
 
 func (s *sim) hq() *group { return s.groups[0] }
+
+func (s *sim) cities() []*group {
+	return slices.DeleteFunc(slices.Clone(s.groups[1:]), func(g *group) bool { return g.parent == s.hq() })
+}
 
 func (s *sim) addGroup(parent *group, name string, spec groupSpec) *group {
 	g := &group{groupSpec: spec, path: name, parent: parent}
@@ -138,10 +154,16 @@ func withRegistry(sites []*site) []*site {
 }
 
 // demands reports whether the group or one below it subscribes to a repository. Then its registries get it.
+// s.mu is held.
 func (g *group) demands(repo string) bool {
-	return g.parent == nil || g.secrets || !strings.HasPrefix(repo, "secret/") ||
+	return g.parent == nil || g.secrets || !isSecret(repo) ||
 		slices.ContainsFunc(g.children, func(c *group) bool { return c.demands(repo) })
 }
+
+func isSecret(repo string) bool { return strings.HasPrefix(repo, "secret/") }
+
+// mayGet is like demands, but allows for a change that is under way.
+func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
 
 // covers reports whether a path is that of the group, or of one below it.
 func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
@@ -159,6 +181,8 @@ func (t *site) config(dataDir string) string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	g := t.group
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	line("site: %s\ngroup: %s\ndataDir: %s", t.name, g.path, dataDir)
 	line("limits: {spool: %dKiB}\nsweep: {interval: 1m}\nhttp: {listen: %q}", g.spool>>10, t.host.Addr(httpPort))
 	line("raft:\n  listen: %q\n  members:", t.host.Addr(raftPort))
@@ -166,10 +190,10 @@ func (t *site) config(dataDir string) string {
 		line("    %s: %q", member.name, member.host.Addr(raftPort))
 	}
 	line("fabric:\n  listen: %q", t.host.Addr(fabricPort))
-	if g.parent == nil {
-		line("publish: {deletes: propagate}")
-	} else {
+	if g.parent != nil {
 		line("  parents: %s", g.parent.addresses(fabricPort))
+	} else if !t.s.expires {
+		line("publish: {deletes: propagate}")
 	}
 	if g.fallback {
 		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
@@ -178,7 +202,9 @@ func (t *site) config(dataDir string) string {
 		line("delta: always")
 	}
 	if g.parent != nil && !g.secrets {
-		line(`subscribe: {repositories: ["app/**", "prod/**"]}`)
+		line(`subscribe: {repositories: ["app/**", "prod/**"], keep: %d}`, g.keep)
+	} else if g.keep > 0 {
+		line("subscribe: {keep: %d}", g.keep)
 	}
 	switch {
 	case t.registry == nil:
@@ -222,7 +248,10 @@ func (t *site) dataDir() string { return filepath.Join(t.s.dir, t.name, fmt.Spri
 func (t *site) boot() {
 	s := t.s
 	t.host.PowerOn()
-	p := &process{Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{}}
+	p := &process{
+		Process: t.host.Process(), dataDir: t.dataDir(), began: time.Now(), stopped: make(chan struct{}),
+		counted: map[string]int64{},
+	}
 	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
 	s.must(err)
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -280,6 +309,7 @@ func (t *site) crash(powerOff bool) {
 	t.readCounters()
 	t.s.still(func() {
 		t.boots++
+		t.ends()
 		t.s.must(os.CopyFS(t.dataDir(), os.DirFS(p.dataDir)))
 		p.crashed.Store(true) // without its listeners, the agent may return before it is stopped
 		if powerOff {
@@ -289,6 +319,36 @@ func (t *site) crash(powerOff bool) {
 		p.stop()
 	})
 	t.s.say("%s has crashed", t.name)
+}
+
+func (t *site) ends() {
+	t.s.locked(func() { t.unsure = t.unsure || time.Since(t.moved) < time.Second })
+}
+
+// stop ends the agent cleanly.
+func (t *site) stop() {
+	p := t.running()
+	t.readCounters()
+	defer t.ends()
+	p.stop()
+	select {
+	case <-p.stopped:
+	case <-time.After(time.Minute):
+		t.s.fail("bounded: %s has not stopped within a minute", t.name)
+	}
+}
+
+// get returns a page of an agent, whatever its status is.
+func (t *site) get(p *process, path string) (string, error) {
+	transport := p.Env.Transport()
+	transport.DisableKeepAlives, transport.DisableCompression = true, true
+	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + path)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	return string(body), err
 }
 
 // call returns a context for a call to an agent.

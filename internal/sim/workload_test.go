@@ -90,7 +90,7 @@ func gzipped(content []byte) []byte {
 // in silence. A person then keeps the winner.
 func pushRivals(s *sim, r *rand.Rand) action {
 	apart := between(r, 0, 4*time.Second)
-	return s.onRef(r, "push rivals to %s, "+apart.String()+" apart", func(f *ref) {
+	a := s.onRef(r, "push rivals to %s, "+apart.String()+" apart", func(f *ref) {
 		if s.hq().registries < 2 {
 			return
 		}
@@ -128,6 +128,8 @@ func pushRivals(s *sim, r *rand.Rand) action {
 		}
 		s.settle(f)
 	})
+	a.locks = append(a.locks, trueClocks)
+	return a
 }
 
 // publishAndLose destroys the site at which an image was published, right after publish has succeeded.
@@ -154,12 +156,7 @@ func unpublish(s *sim, r *rand.Rand) action {
 			return
 		}
 		defer s.keep(was)()
-		s.expect(f, "", s.groups...)
-		s.until("unpublish "+f.name, func() error {
-			_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: f.name})
-			return err
-		})
-		if s.settle(f); !undo {
+		if s.unpublish(f, f.name); !undo {
 			return
 		}
 		s.sleep(after)
@@ -182,7 +179,7 @@ func pin(s *sim, r *rand.Rand) action {
 		img := s.newImage(r, f, layerSize(r))
 		s.pushOrPublish(r, f, img)
 		name := f.repo + "@" + img.top.Digest
-		pinned := s.ref(f.repo + ":fanout-pin." + strings.TrimPrefix(img.top.Digest, "sha256:"))
+		pinned := s.ref(f.repo + ":" + pinPrefix + strings.TrimPrefix(img.top.Digest, "sha256:"))
 		s.expect(pinned, img.top.Digest, s.groups...)
 		s.until("pin "+name, func() error {
 			_, err := ask(s.hq(), all((*process).Publish), &adminv1.PublishRequest{Ref: name})
@@ -193,17 +190,25 @@ func pin(s *sim, r *rand.Rand) action {
 			return
 		}
 		s.sleep(after)
-		s.expect(pinned, "", s.groups...)
-		s.until("unpublish "+name, func() error {
-			_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name})
-			return err
-		})
-		s.settle(pinned)
+		s.unpublish(pinned, name)
 	})
+}
+
+// unpublish deletes a ref, which the command knows by a name.
+func (s *sim) unpublish(f *ref, name string) {
+	s.expect(f, "", s.groups...)
+	s.until("unpublish "+name, func() error {
+		_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name})
+		return err
+	})
+	s.settle(f)
 }
 
 // deleteInRegistry deletes a tag at headquarters. As in Harbor there is no webhook, so a sweep must find it.
 func deleteInRegistry(s *sim, r *rand.Rand) action {
+	if s.expires {
+		return expire(s, r)
+	}
 	return s.onRef(r, "delete %s in a registry of headquarters", func(f *ref) {
 		at, leave := s.enter(r, f, 1)
 		defer leave()
@@ -223,9 +228,17 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 	sites := withRegistry(s.hq().sites)
 	r.Shuffle(len(sites), func(i, j int) { sites[i], sites[j] = sites[j], sites[i] })
 	s.until("registries of headquarters show "+f.name, func() error {
+		for _, t := range sites {
+			unsure := false
+			if s.locked(func() { unsure = t.unsure }); unsure && s.reportedSynced(t) == nil {
+				s.locked(func() { t.unsure = time.Since(t.moved) < time.Second })
+			}
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool { return t.closed > 0 || t.shows(f) != f.last(s.hq()) })
+		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool {
+			return t.closed > 0 || t.unsure && f.changes > 0 || t.shows(f) != f.last(s.hq())
+		})
 		if len(at) < n {
 			return fmt.Errorf("only %d of them do", len(at))
 		}
@@ -288,8 +301,8 @@ func (s *sim) pushOrPublish(r *rand.Rand, f *ref, img *image) {
 func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 	at, leave := s.enter(r, f, 1)
 	defer leave()
+	pushed, isNew := time.Now(), s.current(f) != img.top.Digest
 	s.expect(f, img.top.Digest, s.audience(f)...)
-	pushed := time.Now()
 	at[0].push(f, img)
 	s.until("publish "+f.name+" at "+at[0].name, func() error {
 		ctx, cancel := s.call()
@@ -304,6 +317,9 @@ func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 		}
 		if n := s.copiesSince(pushed, img); n < min(2, s.hq().registries) {
 			s.fail("durable: publish has succeeded, but only %d registries have the image: %v", n, done)
+		}
+		if n := s.logsSince(pushed); isNew && n <= len(s.hq().sites)/2 {
+			s.fail("durable: publish has succeeded, but only %d members could write their log: %v", n, done)
 		}
 		s.locked(func() { f.changing, f.revision = false, done.GetRevision() })
 		return nil
@@ -323,6 +339,18 @@ func (s *sim) copiesSince(since time.Time, img *image) (n int) {
 	return n
 }
 
+// logsSince returns how many members of headquarters could write their raft log at any moment since a time.
+func (s *sim) logsSince(since time.Time) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range s.hq().sites {
+		if t.logFull.IsZero() || !t.logFull.Before(since) {
+			n++
+		}
+	}
+	return n
+}
+
 // settle waits until the catalog has the ref's current value.
 func (s *sim) settle(f *ref) {
 	want := s.current(f)
@@ -332,20 +360,29 @@ func (s *sim) settle(f *ref) {
 
 // inCatalog returns an error unless headquarters' catalog has a digest for a ref, and notes its revision.
 func (s *sim) inCatalog(f *ref, digest string) error {
-	records, err := ask(s.hq(), all((*process).Images), &adminv1.ImagesRequest{Repository: f.repo, All: true})
+	rec, err := s.record(f)
 	if err != nil {
 		return err
 	}
-	has := ""
-	for _, rec := range records {
-		if rec.GetRef() == f.name {
-			s.locked(func() { f.revision = rec.GetRevision() })
-			if !rec.GetDeleted() {
-				has = rec.GetDigest()
-			}
-		}
+	if rec != nil {
+		s.locked(func() { f.revision = rec.GetRevision() })
+	}
+	has := rec.GetDigest()
+	if rec.GetDeleted() || rec.GetExpired() {
+		has = ""
 	}
 	return unless(has == digest, "it has %s", short(has))
+}
+
+// record returns what headquarters' catalog has for a ref, or nil.
+func (s *sim) record(f *ref) (*adminv1.ImagesResponse, error) {
+	records, err := ask(s.hq(), all((*process).Images), &adminv1.ImagesRequest{Repository: f.repo, All: true})
+	for _, rec := range records {
+		if rec.GetRef() == f.name {
+			return rec, nil
+		}
+	}
+	return nil, err
 }
 
 // losers returns the digests that are listed as having lost a conflict over a ref.

@@ -29,7 +29,10 @@ func (h *Host) Process() *Process {
 	h.w.mu.Lock()
 	defer h.w.mu.Unlock()
 	p := &Process{host: h, ended: h.off}
-	p.Env = &env.Env{Listen: p.listen, Dial: p.dial, DiskSpace: h.diskSpace, Rand: env.Seeded(h.nextSeed()), NoSync: true}
+	p.Env = &env.Env{
+		Listen: p.listen, Dial: p.dial, DiskSpace: h.diskSpace, DiskFault: h.diskFault, Clock: h.Now,
+		Rand: env.Seeded(h.nextSeed()), NoSync: true,
+	}
 	h.processes = append(h.processes, p)
 	return p
 }
@@ -38,9 +41,17 @@ func (h *Host) Process() *Process {
 func (h *Host) Env() *env.Env { return h.Process().Env }
 
 func (h *Host) diskSpace(string) (free, total int64, ok bool) {
-	h.w.mu.Lock()
-	defer h.w.mu.Unlock()
-	return h.free, diskSize, true
+	if h.full.Load() != nil {
+		return 0, diskSize, true
+	}
+	return diskSize, diskSize, true
+}
+
+func (h *Host) diskFault(op string) error {
+	if refuses := h.full.Load(); refuses != nil && (*refuses)(op) {
+		return syscall.ENOSPC
+	}
+	return nil
 }
 
 // Kill ends a process for the rest of the world: its connections are reset and its ports are free. Its goroutines

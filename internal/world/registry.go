@@ -18,8 +18,8 @@ type Registry struct {
 	*harbortest.Harbor
 	// Addr is IP:PORT, and URL is the same with http://.
 	Addr, URL string
-
-	host *Host
+	// Host is its machine.
+	Host *Host
 
 	mu      sync.Mutex
 	process *Process
@@ -31,10 +31,10 @@ type Registry struct {
 // it is a Harbor; see also Plain.
 func (h *Host) Registry(cfg harbortest.Config) *Registry {
 	h.w.mu.Lock()
-	r := &Registry{host: h, Addr: h.freePort().addr.String()}
+	r := &Registry{Host: h, Addr: h.freePort().addr.String()}
 	h.w.mu.Unlock()
 	r.URL = "http://" + r.Addr
-	cfg.HookTransport = hookTransport{r}
+	cfg.HookTransport, cfg.Now = hookTransport{r}, h.Now
 	r.Harbor = harbortest.New(cfg)
 	r.Start()
 	h.w.t.Cleanup(func() { r.Stop(); r.Close() })
@@ -43,10 +43,10 @@ func (h *Host) Registry(cfg harbortest.Config) *Registry {
 
 // Start serves again after Stop, or after the host was powered off and on. The content is as it was.
 func (r *Registry) Start() {
-	p := r.host.Process()
+	p := r.Host.Process()
 	l, err := p.Env.Listen("tcp", r.Addr)
 	if err != nil {
-		r.host.w.t.Errorf("starting the registry of %s: %v", r.host.Name, err)
+		r.Host.w.t.Errorf("starting the registry of %s: %v", r.Host.Name, err)
 		return
 	}
 	r.mu.Lock()
@@ -116,7 +116,7 @@ func (r *Registry) reportMoves() {
 // Client returns a client on the registry's host that is logged in, such as for registrytest.Push.
 func (r *Registry) Client() *registry.Client {
 	c, err := registry.New(registry.Config{
-		URL: r.URL, Transport: r.host.Env().Transport(), UserAgent: "docker",
+		URL: r.URL, Transport: r.Host.Env().Transport(), UserAgent: "docker",
 		Username: r.Username(), Password: func() (string, error) { return r.Password(), nil },
 	})
 	if err != nil {

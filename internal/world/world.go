@@ -33,6 +33,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -82,7 +83,9 @@ type Host struct {
 	processes []*Process
 	listeners map[string]*listener // by port, or by the path of a socket
 	lastPort  int
-	free      int64
+
+	full  atomic.Pointer[func(op string) bool]
+	ahead atomic.Int64 // how far its time of day is ahead
 }
 
 // Host adds a machine.
@@ -95,7 +98,7 @@ func (w *World) Host(name, place string) *Host {
 	n := len(w.hosts) / 2
 	h := &Host{
 		Name: name, Place: place, IP: netip.AddrFrom4([4]byte{127, 1, byte(n / 250), byte(n%250 + 1)}),
-		w: w, listeners: map[string]*listener{}, lastPort: firstFreePort, free: diskSize,
+		w: w, listeners: map[string]*listener{}, lastPort: firstFreePort,
 	}
 	w.hosts[name], w.hosts[h.IP.String()] = h, h
 	return h
@@ -107,12 +110,18 @@ func (h *Host) Addr(port int) string { return net.JoinHostPort(h.IP.String(), st
 // diskSize is the size of every disk in bytes.
 const diskSize = 1 << 40
 
-// SetFreeSpace changes the free bytes that the host reports for its disk. Writes still succeed.
-func (h *Host) SetFreeSpace(bytes int64) {
-	h.w.mu.Lock()
-	defer h.w.mu.Unlock()
-	h.free = bytes
+// FillDisk makes the host report no free space until free is called. The operations that refuses selects fail
+// meanwhile: see env.Env.DiskFault.
+func (h *Host) FillDisk(refuses func(op string) bool) (free func()) {
+	h.full.Store(&refuses)
+	return func() { h.full.Store(nil) }
 }
+
+// SetClock sets how far the host's time of day is ahead of the true one. Its timers are not affected.
+func (h *Host) SetClock(ahead time.Duration) { h.ahead.Store(int64(ahead)) }
+
+// Now returns the host's time of day.
+func (h *Host) Now() time.Time { return time.Now().Add(time.Duration(h.ahead.Load())) }
 
 // PowerOff ends all processes of the host without a word to their peers: connections go silent, and dials wait.
 func (h *Host) PowerOff() {

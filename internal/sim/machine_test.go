@@ -1,0 +1,99 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// needsSpace has the labels of the operations that fail on a full disk, for each kind of file. A database needs space
+// even to delete something.
+var needsSpace = map[string]*regexp.Regexp{
+	"the spool":    regexp.MustCompile(`^(ingest|window)\..*write$`),
+	"meta.db":      regexp.MustCompile(`^meta\.(ref|value)`),
+	"the raft log": regexp.MustCompile(`^raft\.`),
+	"all files":    regexp.MustCompile(`write$|^(raft|checkpoint)\.|^meta\.(ref|value)|^cache\.(blobs|manifests)\.`),
+}
+
+// fillDisk fills the disk of one member, or those of a whole group. Often only one kind of file fails, since the others
+// still have free pages.
+func fillDisk(s *sim, r *rand.Rand) action {
+	g, files, lasts := pick(r, s.groups...), pick(r, "the spool", "meta.db", "the raft log", "all files"), outage(r)
+	if r.IntN(3) == 0 {
+		g = s.hq()
+	}
+	at, names := pick(r, g.sites, []*site{pick(r, g.sites...)}), []string{}
+	for _, t := range at {
+		names = append(names, t.name+" disk")
+	}
+	return action{what: fmt.Sprintf("no space for %s on %q for %s", files, names, lasts), locks: names, do: func() {
+		defer s.disturb(g)()
+		var full sync.WaitGroup
+		for _, t := range at {
+			full.Go(func() { t.fillDisk(files, lasts) })
+		}
+		full.Wait()
+	}}
+}
+
+func (t *site) fillDisk(files string, lasts time.Duration) {
+	s, fails := t.s, needsSpace[files]
+	var refused atomic.Int64 // when the raft log was last not written
+	defer t.host.FillDisk(func(op string) bool {
+		if fails.MatchString(op) && strings.HasPrefix(op, "raft.") {
+			refused.Store(time.Now().UnixNano())
+		}
+		return fails.MatchString(op)
+	})()
+	if fails.MatchString("raft.append") {
+		s.locked(func() { t.logFull = time.Now() })
+		defer s.locked(func() { t.logFull = time.Time{} })
+	}
+	s.sleep(lasts)
+	if p := t.running(); refused.Load() > p.began.UnixNano() {
+		if page, err := t.get(p, "/readyz?verbose"); err == nil && !strings.Contains(page, "raft log can't be written") {
+			s.fail("explained: %s does not say that its disk is full: %s", t.name, page)
+		}
+	}
+}
+
+// trueClocks is the lock of what needs true clocks at headquarters, since it depends on the times of pushes.
+const trueClocks = "clocks"
+
+// jumpClock lets the time of day of one machine jump, and later return. A tag is pushed to after each
+// jump. The later push must win each time, whatever its time is.
+func jumpClock(s *sim, r *rand.Rand) action {
+	t, lasts := pick(r, pick(r, s.hq().sites, s.hq().sites, s.sites)...), outage(r)
+	ahead := pick[time.Duration](r, 1, -1) * between(r, time.Minute, pick(r, 10*time.Minute, 3*time.Hour, 72*time.Hour))
+	hosts := pick(r, "agent", "registry", "agent and registry")
+	set := func(ahead time.Duration) {
+		if strings.Contains(hosts, "agent") || t.registry == nil {
+			t.host.SetClock(ahead)
+		}
+		if strings.Contains(hosts, "registry") && t.registry != nil {
+			t.registry.Host.SetClock(ahead)
+		}
+	}
+	what := fmt.Sprintf("the clock of the %s of %s is %s ahead for %s, with pushes to %%s", hosts, t.name, ahead, lasts)
+	a := s.onRef(r, what, func(f *ref) {
+		set(ahead)
+		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+		s.sleep(lasts)
+		set(0)
+		pushed := time.Now()
+		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+		var rec *adminv1.ImagesResponse
+		s.until("the record of "+f.name+" is read", func() (err error) { rec, err = s.record(f); return err })
+		if at := rec.GetPublishedAt().AsTime(); at.Before(pushed) || at.After(time.Now()) {
+			s.fail("explained: all clocks are true again, but %s counts as published at %s", f.name, at)
+		}
+	})
+	a.locks = append(a.locks, trueClocks)
+	return a
+}

@@ -1,0 +1,241 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+// What follows when a tag has expired.
+const (
+	staysExpired = "leave it"
+	pushedAgain  = "push to it again"
+	unpublished  = "unpublish it"
+)
+
+// expire pushes a tag. Then retention deletes it in all registries of headquarters, perhaps while sites still fetch it.
+func expire(s *sim, r *rand.Rand) action {
+	name, after := fmt.Sprint("app/old:v", r.Uint32()), pick(r, 0, between(r, 0, 20*time.Second))
+	then := pick(r, staysExpired, staysExpired, pushedAgain, unpublished)
+	return action{what: fmt.Sprintf("push %s, let it expire after %s, and %s", name, after, then), do: func() {
+		f := s.ref(name)
+		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		s.sleep(after)
+		s.expire(r, f)
+		switch then {
+		case pushedAgain:
+			s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		case unpublished:
+			s.unpublish(f, f.name)
+		default:
+			s.until("all sites know that "+name+" has expired", s.synced)
+			s.locked(func() { f.forgotten = true })
+		}
+	}}
+}
+
+func (s *sim) expire(r *rand.Rand, f *ref) {
+	at, leave := s.enter(r, f, s.hq().registries)
+	defer leave()
+	s.until("headquarters is synced", func() error { return s.reportedSynced(at...) }) // see deleteInRegistry
+	s.expect(f, "", s.hq())
+	s.locked(func() { f.expired = true })
+	s.say("retention deletes %s", f.name)
+	for _, t := range at {
+		t.registry.SetTag(f.repo, f.tag, "")
+		s.locked(func() { f.reached[t] = len(f.values[t.group]) - 1 })
+		t.collect(1)
+	}
+	s.settle(f)
+}
+
+func collectGarbage(s *sim, r *rand.Rand) action {
+	t := pick(r, withRegistry(s.sites)...)
+	return action{what: "collect the garbage of " + t.name, do: func() { t.collect(0) }}
+}
+
+// collect removes all that has no tag, also of an image that is arriving. It does nothing while other clients push.
+func (t *site) collect(ownClients int) {
+	s, done := t.s, false
+	s.still(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if done = t.clients == ownClients && !t.hasLastCopy(); !done {
+			return
+		}
+		held := t.undoable()
+		t.wiped = time.Now()
+		t.registry.Turn(func(k *harbortest.Knobs) { k.AcceptIncomplete = false }) // see wipe
+		t.registry.CollectGarbage()
+		for _, img := range held {
+			if !t.holds(img) {
+				s.violated("durable: %s has deleted the tag of %s without a hold", t.name, short(img.top.Digest))
+			}
+		}
+	})
+	if done {
+		s.say("the garbage of %s is collected", t.name)
+		s.disturb(t.group)()
+	}
+}
+
+// undoable returns the images whose tag the agent has deleted, and that are still there for an undo. s.mu is held.
+func (t *site) undoable() (list []*image) {
+	for _, name := range movingRefs {
+		f := t.s.refs[name]
+		if f == nil || f.changing || t.group.trims || isSecret(name) || len(f.shown[t]) < 2 {
+			continue
+		}
+		values, shown := f.values[t.group], f.shown[t]
+		if last := shown[len(shown)-2:]; last[1] == "" && slices.Equal(last, values[len(values)-2:]) {
+			if img := t.s.images[last[0]]; img != nil && !img.purged && t.holds(img) {
+				list = append(list, img)
+			}
+		}
+	}
+	return list
+}
+
+// holds reports whether the registry has the manifest of an image, in its repository or in that of the holds.
+func (t *site) holds(img *image) bool {
+	_, there := t.registry.Content(img.repo, img.top.Digest)
+	_, held := t.registry.Content("fanout/held", img.top.Digest)
+	return there || held
+}
+
+// pushVersions pushes releases whose order is certain, so that the model knows which of them subscribe.keep keeps.
+func pushVersions(s *sim, r *rand.Rand) action {
+	times, withdraw := 1+r.IntN(3), r.IntN(3) == 0
+	what := fmt.Sprintf("push %d versions, and unpublish the last: %v", times, withdraw)
+	return action{what: what, locks: []string{trueClocks}, do: func() {
+		var f *ref
+		for range times {
+			s.versions++
+			f = s.ref(fmt.Sprint("app/versions:1.", s.versions))
+			s.locked(func() { f.version = s.versions })
+			s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+			s.sleep(between(r, time.Second, 5*time.Second)) // Harbor's times are whole seconds
+		}
+		if withdraw {
+			s.unpublish(f, f.name)
+		}
+	}}
+}
+
+// checkKept returns an error unless the site shows as many images of each repository as subscribe.keep allows, and the
+// newest ones where the model knows their order. An expired image takes no place. s.mu is held.
+func (t *site) checkKept() error {
+	g, repos := t.group, map[string][]*ref{}
+	for _, f := range t.s.refs {
+		if g.trims && g.demands(f.repo) && !f.isPin() && f.last(g) != "" && !f.expired {
+			repos[f.repo] = append(repos[f.repo], f)
+		}
+	}
+	var errs []error
+	for repo, refs := range repos {
+		slices.SortFunc(refs, func(a, b *ref) int { return b.version - a.version })
+		want := len(refs)
+		if g.keep > 0 {
+			want = min(want, g.keep)
+		}
+		shown := slices.DeleteFunc(slices.Clone(refs), func(f *ref) bool { return t.shows(f) == "" })
+		if len(shown) != want || refs[0].version > 0 && !slices.Equal(shown, refs[:want]) {
+			errs = append(errs, fmt.Errorf("%s has keep: %d, but shows %v of %d in %s", t.name, g.keep, shown, len(refs), repo))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// resubscribe changes subscribe.keep of a city, or its repositories, and restarts its members one by one.
+func resubscribe(s *sim, r *rand.Rand) action {
+	g, keep, repositories := pick(r, s.cities()...), r.IntN(4), r.IntN(2) == 0
+	restart := func() {
+		defer s.disturb(g)()
+		for _, t := range g.sites {
+			for !s.tryLock(t.name) {
+				s.sleep(time.Second)
+			}
+			t.stop()
+			t.boot()
+			s.unlock(t.name)
+		}
+	}
+	if !repositories {
+		return action{what: fmt.Sprintf("set keep of %s to %d", g.path, keep), do: func() {
+			s.locked(func() { g.keep, g.trims = keep, g.trims || keep > 0 })
+			restart()
+		}}
+	}
+	name := fmt.Sprintf("secret/r%d:v1", r.Uint32()) // it shows when the change has reached a site
+	what := "let " + g.path + " subscribe to secrets, or no longer"
+	return action{what: what, locks: []string{g.parent.path + " demand"}, do: func() {
+		f, sites := s.ref(name), slices.Concat(g.sites, g.parent.sites)
+		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+		s.awaitDemand(f, sites)
+		s.locked(func() {
+			g.secrets, g.wavers, g.parent.wavers = !g.secrets, true, true
+			g.wavered, g.parent.wavered = true, true
+			for _, img := range s.images {
+				if isSecret(img.repo) {
+					g.allowImage(img)
+					g.parent.allowImage(img)
+				}
+			}
+		})
+		restart()
+		s.awaitDemand(f, sites)
+		s.sleep(aftermath / 2) // reports are old, and deliveries may still end
+		s.until("the sites are synced", func() error { return s.reportedSynced(sites...) })
+		s.locked(func() { g.wavers, g.parent.wavers = false, false })
+	}}
+}
+
+// awaitDemand waits until those of the sites that subscribe to a secret have it, and the others have no such record.
+func (s *sim) awaitDemand(f *ref, sites []*site) {
+	for _, t := range sites {
+		s.until(t.name+" has the records that it subscribes to", func() error {
+			secrets, err := t.secrets()
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if !t.group.demands(f.repo) {
+				return errors.Join(err, unless(len(secrets) == 0, "it has %v", secrets))
+			}
+			return unless(slices.Contains(secrets, f.name) && (t.registry == nil || t.shows(f) != ""), "it lacks %s", f)
+		})
+	}
+}
+
+// purge pushes an image and removes it for good, perhaps while sites still fetch it.
+func purge(s *sim, r *rand.Rand) action {
+	after := pick(r, 0, between(r, 0, 20*time.Second))
+	return s.onRef(r, "push to %s, and purge that after "+after.String(), func(f *ref) {
+		img := s.newImage(r, f, layerSize(r))
+		s.pushOrPublish(r, f, img)
+		s.sleep(after)
+		s.expect(f, "", s.groups...)
+		s.locked(func() { img.purged = true })
+		s.until("purge "+f.name, func() error {
+			_, err := ask(s.hq(), (*process).Purge, &adminv1.PurgeRequest{Ref: f.name})
+			return err
+		})
+		s.settle(f)
+	})
+}
+
+// checkPurged returns an error if the registry still has the manifest of a purged image. s.mu is held.
+func (t *site) checkPurged() error {
+	var left []string
+	for digest, img := range t.s.images {
+		if img.purged && t.group.demands(img.repo) && t.holds(img) {
+			left = append(left, short(digest))
+		}
+	}
+	return unless(left == nil, "%s still has the purged images %s", t.name, strings.Join(left, ", "))
+}
