@@ -20,7 +20,7 @@ import (
 // one line of one file is replaced for this build.
 func unsteady(t *testing.T) (binary string) {
 	t.Helper()
-	const now = "Time: timestamppb.Now()"
+	const now = "Time: timestamppb.New(l.n.cfg.Env.Now())"
 	dir := t.TempDir()
 	root, err := filepath.Abs("..")
 	if err != nil {
