@@ -21,6 +21,8 @@ type View struct {
 	Catalog func() *catalog.Snapshot
 	// Platforms are those of an index that this site subscribes to.
 	Platforms registry.PlatformSelector
+	// Few is the number of records or tags up to which all of them are checked after a start.
+	Few int
 
 	config   *config.Config
 	shadow   shadow
@@ -44,7 +46,13 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	if err != nil {
 		return nil, fmt.Errorf("subscribe.platforms: %w", err)
 	}
-	return &View{Catalog: snapshot, Platforms: platforms, config: cfg}, nil
+	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg}, nil
+}
+
+// BeforeRecent returns the revision after which records are checked after a start, however many there are.
+func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
+	head := snap.Position().GetRevision()
+	return head - min(head, uint64(v.Few)) //nolint:gosec // it is not negative
 }
 
 // Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they

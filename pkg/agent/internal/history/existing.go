@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -37,30 +38,23 @@ func (h *History) CountExisting(ctx context.Context) {
 	changed, stop := h.Watch()
 	defer stop()
 	logged := false
-	for {
-		began, images, since := time.Now(), 0, time.Time{}
-		settings := h.Desired.Catalog().Settings().GetPublish()
-		err := h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
-			if images++; since.IsZero() || st.At.Before(since) {
-				since = st.At
-			}
-			return true
-		})
+	for first := true; ; first = false {
+		began, snap := time.Now(), h.Desired.Catalog()
+		settings := snap.Settings().GetPublish()
+		n, err := h.count(snap, first)
 		if err != nil {
 			h.Logger.Warn("images from before fanout were not counted", "error", err)
 		} else {
-			h.Existing.since.Store(&since)
-			if h.Existing.Images.Swap(int64(images)) != int64(images) {
+			h.Existing.since.Store(&n.Since)
+			if h.Existing.Images.Swap(n.Images) != n.Images {
 				h.Report.Set()
 			}
 		}
-		if images > 0 && !logged {
+		if n.Images > 0 && !logged {
 			logged = true
-			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", images)
+			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", n.Images)
 		}
-		if !work.Sleep(ctx, max(countInterval, 20*time.Since(began))) {
-			return
-		}
+		next := time.Now().Add(max(countInterval, 20*time.Since(began)))
 		for again := false; !again; {
 			select {
 			case <-ctx.Done():
@@ -68,10 +62,49 @@ func (h *History) CountExisting(ctx context.Context) {
 			case <-h.Refs.OldChanged:
 				again = true
 			case <-changed:
-				again = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
+				now := h.Desired.Catalog()
+				again = !proto.Equal(settings, now.Settings().GetPublish()) || snap.Len() <= h.Desired.Few && now.Len() > h.Desired.Few
 			}
 		}
+		if n.Settings != nil {
+			_ = h.Store.PutValue(countKey, nil) // at worst, a start shows the old number until the next change
+		}
+		if !work.Sleep(ctx, time.Until(next)) {
+			return
+		}
 	}
+}
+
+// countKey is the key in the store of the last count, until something changes. So a start with a large catalog need not
+// read all states.
+const countKey = "existing"
+
+// count is the result of a count.
+type count struct {
+	Images   int64
+	Since    time.Time
+	Settings []byte // for publishing; nil: it is not stored
+}
+
+// count counts the images from before the agent. The first count of a process may come from the store.
+func (h *History) count(snap *catalog.Snapshot, first bool) (n count, err error) {
+	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish()) // they came from a message
+	stores := h.Config.Headquarters() && snap.Len() > h.Desired.Few && len(settings) > 0
+	if stores && first && h.Store.ReadValue(countKey, &n) == nil && bytes.Equal(n.Settings, settings) {
+		return n, nil
+	}
+	n = count{}
+	err = h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
+		if n.Images++; n.Since.IsZero() || st.At.Before(n.Since) {
+			n.Since = st.At
+		}
+		return true
+	})
+	if err == nil && stores {
+		n.Settings = settings
+		_ = h.Store.WriteValue(countKey, n) // without it, a start counts again
+	}
+	return n, err
 }
 
 // EachExisting calls yield for each image that was in the registry before the agent and that the catalog does
@@ -79,19 +112,18 @@ func (h *History) CountExisting(ctx context.Context) {
 // pushed are left out.
 func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error {
 	snap := h.Desired.Catalog()
-	settings := snap.Settings()
-	if !h.Config.Headquarters() || settings == nil {
+	if !h.Config.Headquarters() || snap.Settings() == nil {
 		return nil
 	}
-	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
-		if !st.IsOld() || st.Gone || !desired.Publishable(settings.GetPublish(), ref) {
-			return true
-		}
-		if _, known := snap.Get(ref); known {
-			return true
-		}
-		return yield(ref, st)
-	})
+	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool { return !isExisting(snap, ref, st) || yield(ref, st) })
+}
+
+func isExisting(snap *catalog.Snapshot, ref catalog.Ref, st refs.Stored) bool {
+	if !st.IsOld() || st.Gone || !desired.Publishable(snap.Settings().GetPublish(), ref) {
+		return false
+	}
+	_, known := snap.Get(ref)
+	return !known
 }
 
 // HasExisting reports whether EachExisting has an image of a repository.
@@ -99,8 +131,9 @@ func (h *History) HasExisting(repository string) (found bool) {
 	if h.Existing.Images.Load() == 0 {
 		return false
 	}
-	err := h.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
-		found = ref.Repository == repository
+	snap := h.Desired.Catalog()
+	err := h.Refs.EachOf(repository, func(tag string, st refs.Stored) bool {
+		found = isExisting(snap, catalog.Ref{Repository: repository, Tag: tag}, st)
 		return !found
 	})
 	return found && err == nil

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
+	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -38,20 +39,26 @@ type Follower struct {
 	Refs    *refs.Table
 	Names   *naming.Names
 	Queue   *work.Queue
+	Store   naming.Store
+	Checks  *local.Checks
 	// SweptBefore reports whether an earlier process has swept the registry.
 	SweptBefore func() bool
 	Stale       work.Nudge // set when the registry must be swept
 	Report      work.Nudge // set when the site has something new to report
 	Events      *events.Log
 	Logger      *slog.Logger
+
+	quiet      uint64   // up to this revision, the sweep looks for new referrers of what was published here
+	bookmark   bookmark // the last one that this process has stored
+	bookmarked time.Time
 }
 
 // FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts with all
-// records. For those that were delivered before, no request to the registry is needed.
+// records, or at the bookmark. For those that were delivered before, no request to the registry is needed.
 func (f *Follower) FollowCatalog(ctx context.Context) {
 	changes, stop := f.Node.Watch()
 	defer stop()
-	var seen uint64
+	var seen, read uint64 // read is how far a resync was followed
 	var epoch, scope string
 	var keep uint32
 	var rule *catalogv1.KeepRule
@@ -59,7 +66,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	deletions, freezes := deletionWatch{}, freezeWatch{}
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
 	partial := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
-	for {
+	for first := true; ; first = false {
 		snap := f.Desired.Catalog()
 		if partial && desired.IsComplete(snap) {
 			partial = false
@@ -72,7 +79,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		replaced := pos.GetEpoch() != epoch || pos.GetScope() != scope
 		if replaced {
 			// Records with old revisions may be new here, so all are read.
-			epoch, scope, seen = pos.GetEpoch(), pos.GetScope(), 0
+			epoch, scope, seen, read = pos.GetEpoch(), pos.GetScope(), 0, 0
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
 			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
@@ -81,43 +88,104 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			taken, seen = now, 0
 			f.Report.Set()
 		}
+		large := snap.Len() > f.Desired.Few
+		if seen == 0 && large {
+			f.quiet = pos.GetRevision()
+		}
 		if seen == 0 || snap.Resyncing() != "" {
 			f.Refs.ExpectOlder()
 		}
+		if first {
+			seen = f.resume(snap)
+		}
+		if snap.Resyncing() == "" || !large { // else older records that arrive are read once, at the end
+			read = 0
+		}
 		if f.Config.Registry.Type != "none" {
-			f.queueSince(snap, seen)
+			read = f.queueSince(snap, max(seen, read))
 		}
 		if snap.Resyncing() == "" {
 			if replaced {
 				f.Refs.Retain(snap)
 			}
+			f.queueDeferred(snap)
 			seen = pos.GetRevision()
 			f.Refs.Reach(seen, f.Node.Received(snap))
+			f.keepBookmark(snap)
+		}
+		var again <-chan time.Time
+		if f.Refs.HasDeferred() {
+			again = time.After(time.Second)
+		} else if large {
+			again = time.After(bookmarkEvery)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changes:
+		case <-again:
 		}
 	}
 }
 
-// queueSince queues the refs whose records are newer than a revision.
-func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) {
+// queueSince queues the refs whose records are newer than a revision, and returns the revision of the last one.
+func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	changed := map[string]bool{}
+	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
+	together := keepsSome(snap) && snap.Len() > f.Desired.Few
 	for rec := range snap.Since(revision) {
-		if snap.EpochOf(rec) != "" { // else it is not complete yet, or about to be replaced
-			f.QueueRecord(snap, rec)
-			changed[rec.GetRepository()] = true
+		if revision = rec.GetRevision(); snap.EpochOf(rec) == "" { // it is not complete yet, or about to be replaced
+			continue
+		}
+		if changed[rec.GetRepository()] = true; !together || catalog.Tombstone(rec) {
+			f.offer(snap, rec)
 		}
 	}
 	f.QueueKept(snap, changed)
+	return revision
 }
+
+// freshAge is the age up to which a record is queued however full the queue is.
+const freshAge = 10 * time.Minute
+
+// offer queues a record, or defers it.
+func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
+	if ref := catalog.RefOf(raw); (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(raw) {
+		f.Refs.Defer(ref, raw.GetRevision())
+	} else {
+		f.QueueRecord(snap, raw)
+	}
+}
+
+// mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
+// no delivery.
+func (f *Follower) mayWait(raw *catalogv1.Record) bool {
+	ref := catalog.RefOf(raw)
+	if catalog.Tombstone(raw) {
+		if st, _ := f.Refs.Stored(ref); st.Shows() {
+			return false
+		}
+	}
+	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge && f.Refs.Pending(ref) == nil
+}
+
+// queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
+// put oldest first.
+func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
+	for f.Refs.HasDeferred() && f.Checks.State().Err == nil && f.Queue.Admits() {
+		f.Refs.ExpectOlder()
+		for rec := range snap.Repository(f.Refs.TakeDeferred()) {
+			f.QueueRecord(snap, rec)
+		}
+	}
+}
+
+func keepsSome(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
 
 // QueueKept handles all refs of the repositories in which something changed, if the group keeps only some
 // tags. A newer tag replaces an older one, and a deleted one lets an older one in.
 func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
-	if snap.Keep() == 0 && snap.KeepRule() == nil {
+	if !keepsSome(snap) {
 		return
 	}
 	for repo := range changed {
@@ -129,7 +197,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 				f.Refs.Unkeep(ref)
 			}
 			if snap.EpochOf(rec) != "" {
-				f.QueueRecord(snap, rec)
+				f.offer(snap, rec)
 			}
 		}
 	}
@@ -161,7 +229,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
 	case !delivered:
 		f.Refs.Want(ref, rec.GetRevision())
 		f.Queue.Renew(work.KeyOf(ref))
-	case f.Config.Headquarters() && rec.GetOrigin() == f.Config.Site:
+	case f.Config.Headquarters() && rec.GetOrigin() == f.Config.Site && rec.GetRevision() > f.quiet:
 		// A referrer that was pushed just before this record was published did not belong to any record then.
 		f.Queue.Add(work.KeyOf(ref))
 	}

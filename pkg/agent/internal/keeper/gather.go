@@ -140,9 +140,12 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 // showsNewer reports whether the registry still shows something that was published from it later than a record. Then
 // it was not restored from a backup since. Without the shadow mode, the marker tells that.
 func (k *Keeper) showsNewer(ctx context.Context, f *facts) (bool, error) {
-	const tries = 3
-	n := 0
+	const tries, atMost = 3, 10_000 // requests, and records
+	n, read := 0, 0
 	for rec := range k.Desired.Catalog().Since(f.rec.GetRevision()) {
+		if read++; read > atMost {
+			break
+		}
 		if rec.GetOrigin() != k.Config.Site || catalog.Tombstone(rec) || catalog.RefOf(rec) == f.ref {
 			continue
 		}

@@ -94,8 +94,10 @@ func (s *site) apply(c *catalogv1.Change) *catalogv1.Record {
 // publish enters a push at another site in the catalog.
 func (s *site) publish(digest string) *catalogv1.Record {
 	last := s.Catalog.Snapshot().Position().GetRevision()
+	was, _ := s.Catalog.Snapshot().Get(web)
 	return s.apply(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
-		Revision: last + 1, Expect: last, Repository: web.Repository, Tag: web.Tag, Origin: "hq2", PushedAt: timestamppb.Now(),
+		Revision: last + 1, Expect: was.GetRevision(), Repository: web.Repository, Tag: web.Tag,
+		Origin: "hq2", PushedAt: timestamppb.Now(),
 		Target: &catalogv1.Descriptor{MediaType: registry.MediaTypeOCIManifest, Digest: digest, Size: 1},
 	}}})
 }

@@ -272,6 +272,9 @@ func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.endReceiving()
+	if len(t.deferred.order) > 0 {
+		revision = min(revision, t.deferred.below)
+	}
 	if revision != t.revision || received != t.received {
 		t.revision, t.received = revision, received
 		t.deps.Report.Set()

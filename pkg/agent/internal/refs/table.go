@@ -81,6 +81,7 @@ type Table struct {
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
 	received *catalogv1.Scope // see Covers
+	deferred deferred
 }
 
 // entry is the part of a ref's state that is in memory. Most refs have none.

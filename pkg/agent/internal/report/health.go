@@ -213,7 +213,7 @@ func (r *Health) starting() bool {
 		return true
 	}
 	snap := r.Node.Catalog() // after the log was read
-	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() {
+	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() && !r.Refs.HasDeferred() {
 		return true
 	}
 	r.started.Store(true)

@@ -111,9 +111,7 @@ func (s *Sweeper) knownRepositories() []string {
 	if err != nil {
 		s.Logger.Warn("the repositories in the store were not read", "error", err)
 	}
-	for rec := range s.Desired.Catalog().Records() {
-		repos = append(repos, rec.GetRepository())
-	}
+	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
 	repos = append(repos, s.Baseline.EnteredRepositories()...)
 	slices.Sort(repos)
 	return slices.Compact(repos)

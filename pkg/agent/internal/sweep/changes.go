@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -24,7 +23,7 @@ import (
 //   - The list of tags, in every registry: which tags there are. Not what they show.
 //   - A HEAD for one tag: what it shows, and that its manifest can be read.
 //
-// An urgent sweep trusts no list and asks for each tag, since the registry may have been restored or replaced.
+// A whole sweep trusts no list and asks for each tag, since the registry may have been restored or replaced.
 
 // rereadEvery is the time in which each repository is read once although Harbor shows no change, in case it
 // failed to note one.
@@ -49,6 +48,8 @@ type readRepository struct {
 	state string // in Harbor's list before the tags were asked for
 	// turns is in how many further sweeps some of its refs are asked for their referrers.
 	turns int
+	// owes: a quick sweep has read it, and its refs were not asked for their referrers since.
+	owes bool
 }
 
 func newChanges(interval time.Duration) changes {
@@ -60,7 +61,12 @@ func newChanges(interval time.Duration) changes {
 // that they need not be asked for in a sweep.
 func (c *changes) unchanged(repo string, sweep uint32) bool {
 	state := c.states[repo]
-	return state != "" && c.read[repo].state == state && hashOf(repo)%c.RereadEvery != sweep%c.RereadEvery
+	return state != "" && c.read[repo].state == state && !c.rereads(repo, sweep)
+}
+
+// rereads reports whether a sweep reads a repository whatever the lists show.
+func (c *changes) rereads(repo string, sweep uint32) bool {
+	return hashOf(repo)%c.RereadEvery == sweep%c.RereadEvery
 }
 
 // lately reports whether referrers in a repository may have changed since all of its refs were asked for them.
@@ -84,6 +90,23 @@ func (c *changes) asked(repo string, whole bool) {
 	}
 	was.turns, was.state = max(0, was.turns-1), state
 	c.read[repo] = was
+}
+
+// noteRead notes that the sweep has read a repository. The referrers that a quick one leaves out are asked for within
+// rereadEvery, and not those of all repositories at once.
+func (s *Sweeper) noteRead(repo string) {
+	c := &s.Changes
+	c.asked(repo, s.depth != regular)
+	r, ok := c.read[repo]
+	switch {
+	case !ok:
+		return
+	case s.depth != regular:
+		r.owes = s.depth == quick
+	case r.owes && c.rereads(repo, s.number):
+		r.owes, r.turns = false, ReferrersEvery
+	}
+	c.read[repo] = r
 }
 
 // readStates asks Harbor which repositories have changed. Without an answer, all are read.
@@ -122,6 +145,7 @@ func (s *Sweeper) compareSettings() {
 	settings := string(set) + s.Desired.Takeovers()
 	if c.same = err == nil && c.settings == settings; !c.same {
 		clear(c.read)
+		clear(s.calm)
 	}
 	c.settings = settings
 }
@@ -130,19 +154,21 @@ func (s *Sweeper) compareSettings() {
 // now. A change of the record brings the ref into the queue by itself.
 func (s *Sweeper) judged(ref catalog.Ref, shown string) bool {
 	p := s.Refs.Pending(ref)
-	return !s.urgent && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == shown && !s.Judge.Waits(ref)
+	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == shown && !s.Judge.Waits(ref)
 }
 
 // repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the
 // queue, and those whose referrers are to be asked for.
 func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
+	if s.large && !s.busy[repo] && !s.Changes.lately(repo) {
+		return
+	}
 	for raw := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(raw)
-		s.keepReferrers(ref)
 		why, requests := work.Swept, 1
 		if !raw.GetDeleted() && !catalog.Optional(raw) && s.hasTurn(ref) {
 			if s.probeReferrersAPI(ctx, raw); s.referrersAPI {
-				why, requests = work.SweptWhole, 3
+				why, requests = work.SweptWhole, wholeCost
 			}
 		}
 		if why == work.Swept && !s.Judge.Waits(ref) {
@@ -154,16 +180,4 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 		s.Queue.AddFor(work.KeyOf(ref), why)
 	}
 	s.Changes.asked(repo, false)
-}
-
-// keepReferrers keeps what suggested the state of a ref's referrers for the next sweep.
-func (s *Sweeper) keepReferrers(ref catalog.Ref) {
-	if seen, ok := s.referrers[ref]; ok {
-		s.newReferrers[ref] = seen
-	}
-}
-
-// cost returns what the last sweep cost.
-func (s *Sweeper) cost(took time.Duration) local.SweepCost {
-	return local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.tags, Sweeps: int(s.share.parts)}
 }

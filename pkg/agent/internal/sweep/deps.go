@@ -47,14 +47,6 @@ type Publisher interface {
 	DropOrphaned(context.Context) error
 }
 
-// Queue takes the refs that a sweep finds.
-type Queue interface {
-	Add(work.Key)
-	AddFor(work.Key, work.Cause)
-	AddUnlessWaiting(work.Key)
-	HasSwept() bool
-}
-
 // Content reads the manifests of images. *source.Local implements it.
 type Content interface {
 	ReadManifest(ctx context.Context, repo, digest string) (store.Manifest, error)
@@ -68,11 +60,14 @@ type Store interface {
 	Value(key string) ([]byte, error)
 	Values(prefix string) (map[string][]byte, error)
 	PutValue(key string, value []byte) error
+	ReadValue(key string, v any) error
+	WriteValue(key string, v any) error
 }
 
 // Baseline records which tags the registry had before the agent. A sweep lists them. *history.History implements it.
 type Baseline interface {
 	DistrustNow() history.Distrust
+	HasMarker() bool
 	ReposListed() bool
 	EnterBaseline(found, named []string, complete bool) error
 	EnteredRepositories() []string
@@ -97,7 +92,7 @@ type Deps struct {
 	Node      Node
 	Judge     Judge
 	Publisher Publisher
-	Queue     Queue
+	Queue     *work.Queue
 
 	// CheckMarker finds out whether the registry has lost its content.
 	CheckMarker func(context.Context) (lost bool, err error)

@@ -54,7 +54,7 @@ func (s *Sweeper) checkPrivateHolds(ctx context.Context) error {
 		}
 	}
 	copied := s.Config.Registry.Type == registry.TypeHarbor && s.number%strangersEvery == 0
-	if len(put) == 0 && len(s.strangers) == 0 && !s.urgent && !copied {
+	if len(put) == 0 && len(s.strangers) == 0 && s.depth == regular && !copied {
 		return nil
 	}
 	tags, err := s.Registry.PrivateTags(ctx)
@@ -99,8 +99,8 @@ func (s *Sweeper) settleStrangers(ctx context.Context, tags map[string]bool) err
 	for tag := range tags {
 		digest := local.HeldDigest(tag)
 		if digest != "" && len(repos) == 0 {
-			for rec := range s.Desired.Catalog().Records() {
-				repos[suffix(local.HoldRef(registry.HeldRepository, rec.GetRepository(), digest).Tag)] = rec.GetRepository()
+			for repo := range s.Desired.Catalog().Repositories("**") {
+				repos[suffix(local.HoldRef(registry.HeldRepository, repo, digest).Tag)] = repo
 			}
 		}
 		if digest != "" && repos[suffix(tag)] != "" {

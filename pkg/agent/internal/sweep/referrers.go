@@ -2,7 +2,6 @@ package sweep
 
 import (
 	"context"
-	"fmt"
 	"hash/fnv"
 	"io"
 	"slices"
@@ -18,9 +17,12 @@ import (
 
 // ReferrersEvery is in how many sweeps a registry with a referrers API is asked once for the referrers of
 // every ref: in each sweep for a part of them, since nothing shows that they changed. So a referrer without a
-// notification is found after that many intervals at the latest, and at once after a start or an outage. Only
+// notification is found after that many intervals at the latest, and at once by a whole sweep. Only
 // Harbor shows that nothing changed: see changes.
 const ReferrersEvery = 12
+
+// wholeCost is about how many requests a worker needs for a ref and its referrers.
+const wholeCost = 3
 
 // causeOf returns SweptWhole if a ref's referrers must be asked for, else Swept. Without a referrers API they
 // are in the fallback tags, whose digests change with them. With one, nothing shows a change: a sweep asks
@@ -34,14 +36,15 @@ func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, inde
 	}
 	ref := catalog.RefOf(rec)
 	shown := s.indexesUnder(ctx, rec, indexes)
-	now := fmt.Sprint(rec.GetRevision(), " ", shown)
-	changed := s.referrers[ref] != now
-	s.newReferrers[ref] = now
-	s.probeReferrersAPI(ctx, rec)
-	switch {
-	case s.referrersAPI && (s.urgent || changed || s.hasTurn(ref)):
-		return work.SweptWhole
-	case changed && (shown != "" || len(rec.GetReferrers()) > 0):
+	if s.probeReferrersAPI(ctx, rec); !s.referrersAPI && len(rec.GetReferrers()) > 0 {
+		shown += " signed" // so the loss of all fallback tags is a change, also after a start
+	}
+	last, _ := s.referrers.Get(ref)
+	if s.referrers.Remove(ref); shown != "" {
+		s.referrers.Add(ref, shown)
+	}
+	changed := last != shown || rec.GetRevision() > s.recent
+	if s.referrersAPI && (s.depth != regular || changed || s.hasTurn(ref)) || changed && shown != "" {
 		return work.SweptWhole
 	}
 	return work.Swept
@@ -49,7 +52,7 @@ func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, inde
 
 // hasTurn reports whether a ref's referrers and platforms are asked for in this sweep.
 func (s *Sweeper) hasTurn(ref catalog.Ref) bool {
-	return hashOf(ref.String())%ReferrersEvery == s.share.round%ReferrersEvery && s.Changes.lately(ref.Repository)
+	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.lately(ref.Repository)
 }
 
 func hashOf(name string) uint32 {

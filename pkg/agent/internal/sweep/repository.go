@@ -18,40 +18,67 @@ import (
 
 // repository sweeps all tags of a repository, and all of its records.
 func (s *Sweeper) repository(ctx context.Context, repo string) {
-	urgent := s.urgent
-	defer func() { s.urgent = urgent }()
-	s.urgent = urgent || s.owed[repo]
-	if !s.urgent && s.Changes.unchanged(repo, s.number) {
+	defer func(d depth) { s.depth = d }(s.depth)
+	s.depth = max(s.depth, s.owed[repo])
+	delete(s.left, repo)
+	if s.Refs.IsDeferred(repo) || s.large && s.unavailable != nil || s.depth == whole && s.full() {
+		s.leave(repo)
+		return
+	}
+	if s.depth != whole && s.Changes.unchanged(repo, s.number) {
+		delete(s.owed, repo)
 		s.repositoryUnchanged(ctx, repo)
 		return
 	}
 	tags, err := s.listTags(ctx, repo)
 	if local.IsClosed(err) {
-		for rec := range s.Desired.Catalog().Repository(repo) { // so that they are reported
-			s.Queue.AddUnlessWaiting(work.KeyOf(catalog.RefOf(rec)))
+		for ref := range s.Desired.Catalog().Refs(repo) { // so that they are reported
+			s.Queue.AddUnlessWaiting(work.KeyOf(ref))
 		}
-		s.Changes.asked(repo, s.urgent)
+		s.noteRead(repo)
+		return
+	}
+	if s.at = s.compare(repo, tags); err == nil && !s.at.calm && s.at.differ > fewDifferences && s.full() {
+		s.leave(repo)
 		return
 	}
 	var indexes map[string]string
 	if err == nil {
 		indexes, err = s.sweepTags(ctx, repo, tags)
 	}
-	for rec := range s.Desired.Catalog().Repository(repo) {
-		if rerr := s.sweepRecord(ctx, rec, tags, indexes); rerr != nil {
-			err = cmp.Or(err, rerr)
-			break
+	err = cmp.Or(err, s.sweepRecords(ctx, repo, indexes))
+	if delete(s.calm, repo); err != nil {
+		if s.depth != regular {
+			s.owed[repo] = s.depth
 		}
-	}
-	if err == nil {
-		delete(s.owed, repo)
-		s.Changes.asked(repo, s.urgent)
+		s.failed(ctx, repo, err)
 		return
 	}
-	if s.urgent {
-		s.owed[repo] = true
+	if s.large && !s.at.found && s.depth != whole {
+		s.calm[repo] = s.at.sum
 	}
-	s.failed(ctx, repo, err)
+	delete(s.owed, repo)
+	s.noteRead(repo)
+}
+
+// sweepRecords sweeps the records of the repository that was just listed.
+func (s *Sweeper) sweepRecords(ctx context.Context, repo string, indexes map[string]string) error {
+	snap := s.Desired.Catalog()
+	for ref, revision := range snap.Refs(repo) {
+		due := s.due(ref, revision)
+		if _, listed := s.at.tags[ref.Tag]; s.at.calm && !(due && listed) {
+			continue
+		}
+		rec, _ := snap.Get(ref)
+		if err := s.sweepRecord(ctx, rec, due, indexes); err != nil {
+			return err
+		}
+	}
+	for _, rec := range s.at.movable {
+		s.pace.Asked++
+		s.Queue.AddFor(work.KeyOf(catalog.RefOf(rec)), work.Swept)
+	}
+	return nil
 }
 
 // errNotAsked stands for the answer of a registry that did not answer before in this sweep.
@@ -76,7 +103,7 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 }
 
 func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
-	if !s.urgent && !s.first {
+	if s.depth != whole && !s.first {
 		tags, err := s.Registry.TagDigests(ctx, repo)
 		if s.Config.Registry.Type == registry.TypeHarbor {
 			s.pace.Asked += 1 + len(tags)/100
@@ -102,13 +129,17 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 		if s.first {
 			s.Judge.Index(ctx, ref)
 		}
+		subject, fallback := registry.IsFallbackTag(tag)
+		if s.at.calm && !fallback && !s.due(ref, 0) {
+			continue
+		}
 		if registry.IsHoldTag(tag) {
 			if err := s.noteHold(ctx, ref, shown); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
 		}
-		if subject, ok := registry.IsFallbackTag(tag); ok {
+		if fallback {
 			digest, err := s.readIndex(ctx, ref, shown)
 			if ctx.Err() != nil {
 				return nil, err
@@ -121,14 +152,14 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			s.Registry.NoteSubject(repo, subject)
 			continue
 		}
-		if _, known := s.Desired.Catalog().Get(ref); known || !s.Config.Headquarters() {
+		if s.at.known[tag] || !s.Config.Headquarters() {
 			continue
 		}
 		if err := s.sweepUnknown(ctx, ref, shown); err != nil {
 			return nil, err
 		}
 	}
-	if !s.Config.Headquarters() {
+	if !s.Config.Headquarters() || s.at.calm || s.depth == quick {
 		return indexes, failed
 	}
 	// An old image whose tag was deleted is forgotten.
@@ -143,12 +174,11 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 
 // readIndex returns the digest of a fallback tag.
 func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) (digest string, err error) {
-	last, known := s.indexes[ref]
-	switch {
+	switch last, _ := s.indexes.Peek(ref); {
 	case shown != "":
-		digest = shown
-	case !s.share.has(ref) && known:
-		digest = last
+		return shown, nil
+	case !s.due(ref, 0):
+		return cmp.Or(last, "not read"), nil
 	default:
 		if err := s.pace.Wait(ctx, 1); err != nil {
 			return "", err
@@ -157,7 +187,7 @@ func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) 
 			return "", err
 		}
 	}
-	s.newIndexes[ref] = digest
+	s.indexes.Add(ref, digest)
 	return digest, nil
 }
 
@@ -165,16 +195,22 @@ func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) 
 // that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
 // does not wait behind all old tags.
 func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown string) error {
-	due := shown != "" || s.share.has(ref)
 	st, err := s.Refs.Stored(ref)
 	if err != nil {
 		return err
 	}
 	isNew := !st.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	pushed := isNew || st.Known && !st.IsOld() && s.Desired.Publishes(ref)
+	if !pushed && shown == "" && !s.due(ref, 0) {
+		return nil
+	}
 	if !isNew {
-		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil || !due {
+		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
 			return err
 		}
+	}
+	if pushed {
+		s.notePush()
 	}
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return err
@@ -188,20 +224,24 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown strin
 }
 
 // sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
-// tags is nil if they could not be listed.
-func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, indexes map[string]string) error {
-	ref := catalog.RefOf(rec)
+func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
+	ref, tags := catalog.RefOf(rec), s.at.tags
 	if lost, err := s.forgetLostHolds(rec, tags); err != nil || lost {
+		s.at.found = true
 		s.Queue.Add(work.KeyOf(ref))
 		return err
 	}
 	rec = s.Desired.Project(rec)
 	shown, listed := tags[ref.Tag]
 	if tags != nil && !listed {
-		return s.sweepMissing(ref, rec)
+		return s.sweepMissing(ref, rec, due)
 	}
-	if shown == "" && !s.share.has(ref) {
-		s.keepReferrers(ref)
+	if listed && s.differs(rec, shown) {
+		s.at.found = true
+	} else if !due {
+		if s.depth == quick && listed && shown == "" {
+			s.at.noteMovable(rec)
+		}
 		return nil
 	}
 	why := s.causeOf(ctx, rec, tags, indexes)
@@ -215,7 +255,7 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, 
 	}
 	requests := 1
 	if why == work.SweptWhole {
-		requests = 3
+		requests = wholeCost
 	}
 	if err := s.pace.Wait(ctx, requests); err != nil {
 		return err
@@ -229,15 +269,25 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, tags, 
 	return nil
 }
 
+// differs reports whether a listed tag is known to differ from its record, or did so before.
+func (s *Sweeper) differs(rec *catalogv1.Record, shown string) bool {
+	ref := catalog.RefOf(rec)
+	return rec.GetDeleted() || shown != "" && shown != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
+		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
+}
+
 // sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
 // should be missing and this site knows that.
-func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
+func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
 	if s.judged(ref, "") || s.Desired.Rests(ref) {
 		return nil
 	}
 	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
-		s.missing = append(s.missing, rec)
+		s.missing, s.at.found = append(s.missing, rec), true
 		return nil
+	}
+	if s.depth == quick && !due && !catalog.Optional(rec) {
+		return nil // it should be missing, and the bookmark says that this site knows
 	}
 	st, err := s.Refs.Stored(ref)
 	switch {
@@ -249,6 +299,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record) error {
 		st.In(s.Desired.Catalog()).BaseRevision == rec.GetRevision():
 		return nil // this site has removed it
 	}
+	s.at.found = true
 	s.Queue.AddFor(work.KeyOf(ref), work.Swept)
 	return err
 }

@@ -17,12 +17,17 @@ const (
 // sweep still lists all tags, so new and missing ones are found at once. Only a tag that moved without a
 // notification is found later, when its turn comes.
 type share struct {
-	most        int       // tags that a sweep asks for at most
-	tags        int       // that were found so far in this sweep
-	part, parts uint32    // of the round: this sweep, and how many there are
-	round       uint32    // how many rounds there were before
-	began       time.Time // this round
-	since       time.Time // all tags were asked for since then; zero: not yet
+	most int // tags that a sweep asks for at most
+	round
+}
+
+// round is the state of a share.
+type round struct {
+	Tags        int       // that were found so far in this sweep
+	Part, Parts uint32    // this sweep, and how many there are
+	Number      uint32    // how many rounds there were before
+	Began       time.Time // this round
+	Since       time.Time // all tags were asked for since then; zero: not yet
 }
 
 func newShare(spread time.Duration) share {
@@ -31,25 +36,32 @@ func newShare(spread time.Duration) share {
 
 // begin begins a sweep. A whole one asks for all tags.
 func (r *share) begin(whole bool) {
-	if whole || r.part == 0 {
-		r.part, r.parts, r.began = 0, 1, time.Now()
+	if whole || r.Part == 0 {
+		r.Part, r.Parts, r.Began = 0, 1, time.Now()
 		if !whole {
-			r.parts = uint32(max(1, (r.tags+r.most-1)/r.most)) //nolint:gosec // no registry has so many tags
+			r.Parts = uint32(max(1, (r.Tags+r.most-1)/r.most)) //nolint:gosec // no registry has so many tags
 		}
 	}
-	r.tags = 0
+	r.Tags = 0
 }
 
-// has counts a tag, and reports whether this sweep asks for it.
-func (r *share) has(ref catalog.Ref) bool {
-	r.tags++
-	return r.parts <= 1 || hashOf(ref.String())/ReferrersEvery%r.parts == r.part
+// has reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
+// turn together unless they are many, since their stored states lie together on the disk.
+func (r *share) has(ref catalog.Ref, tags int) bool {
+	if r.Parts <= 1 {
+		return true
+	}
+	name := ref.Repository
+	if tags > r.most/10 {
+		name = ref.String()
+	}
+	return hashOf(name)/ReferrersEvery%r.Parts == r.Part
 }
 
 // end ends a sweep that the registry answered.
 func (r *share) end() {
-	if r.part++; r.part >= r.parts {
-		r.part, r.since = 0, r.began
-		r.round++
+	if r.Part++; r.Part >= r.Parts {
+		r.Part, r.Since = 0, r.Began
+		r.Number++
 	}
 }

@@ -18,19 +18,20 @@ func TestShare(t *testing.T) {
 		asked := map[int]bool{}
 		r.begin(whole)
 		for i := range tags {
-			if r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}) {
+			if r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}, tags) {
 				asked[i] = true
 			}
 		}
+		r.Tags = tags
 		r.end()
 		return asked
 	}
-	if n := len(sweep(true)); n != tags || r.since.IsZero() {
+	if n := len(sweep(true)); n != tags || r.Since.IsZero() {
 		t.Fatalf("the first sweep asked for %d tags", n)
 	}
 	for range 2 {
-		before, seen := r.since, map[int]int{}
-		for n := 0; r.since.Equal(before); n++ {
+		before, seen := r.Since, map[int]int{}
+		for n := 0; r.Since.Equal(before); n++ {
 			asked := sweep(false)
 			if len(asked) > r.most*11/10 {
 				t.Errorf("sweep %d asked for %d tags, and may for %d", n, len(asked), r.most)

@@ -6,10 +6,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -33,6 +36,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 	if !s.firstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
 		return
 	}
+	s.load()
 	urgent, next := true, time.Now() // next is when the next whole sweep is due
 	for failures := 0; ; {
 		began := time.Now()
@@ -48,15 +52,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 			wait := s.Config.Sweep.Interval
 			wait = s.Env.Between(wait-wait/10, wait+wait/10)
 			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
-			s.Counts.Sweep.Observe(time.Since(began).Seconds())
-			if err == nil || UnreadOf(err) != nil {
-				s.Checks.Update(func(r *local.RegistryState) {
-					r.Sweep = s.cost(time.Since(began))
-					if !Unlisted(err) && !s.skipped {
-						r.Compared = s.share.since
-					}
-				})
-			}
+			s.noteCost(err, time.Since(began))
 		}
 		if ctx.Err() != nil {
 			return
@@ -76,7 +72,6 @@ func (s *Sweeper) Run(ctx context.Context) {
 				r.SweptSince = time.Now()
 			}
 		})
-		s.comparing.CompareAndSwap(sweeping, queued)
 		if err != nil {
 			failures++
 			s.Report.Set()
@@ -85,7 +80,11 @@ func (s *Sweeper) Run(ctx context.Context) {
 		} else {
 			failures = 0
 		}
-		nudged, alive := s.Stale.Wait(ctx, sweepAgain, wait)
+		until, wasQuick := time.Now().Add(wait), s.depth == quick
+		if s.drain(ctx, until); wasQuick && err == nil { // the rest is asked for from now on
+			next, until = time.Now(), time.Now().Add(sweepAgain)
+		}
+		nudged, alive := s.Stale.Wait(ctx, sweepAgain, time.Until(until))
 		if !alive {
 			return
 		}
@@ -93,7 +92,22 @@ func (s *Sweeper) Run(ctx context.Context) {
 		if nudged {
 			next = time.Now()
 		}
+		s.noteCompared()
 	}
+}
+
+// noteCost reports what a sweep has cost, and how old the knowledge of the registry is.
+func (s *Sweeper) noteCost(err error, took time.Duration) {
+	s.Counts.Sweep.Observe(took.Seconds())
+	if err != nil && UnreadOf(err) == nil {
+		return
+	}
+	s.Checks.Update(func(r *local.RegistryState) {
+		r.Sweep = local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.Tags, Sweeps: int(s.share.Parts)}
+		if !Unlisted(err) && !s.skipped && len(s.left) == 0 {
+			r.Compared = s.share.Since
+		}
+	})
 }
 
 // The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
@@ -138,29 +152,46 @@ type Sweeper struct {
 	share share
 	// Changes is what Harbor shows of its repositories.
 	Changes changes
-	// referrers is what suggested the state of each ref's referrers when these were last asked for.
-	referrers map[catalog.Ref]string
-	// indexes has the digest that each fallback tag showed.
-	indexes map[catalog.Ref]string
+	// referrers is what suggested the state of a ref's referrers when these were last asked for, if anything did.
+	referrers *simplelru.LRU[catalog.Ref, string]
+	// indexes has the digest that a fallback tag showed.
+	indexes *simplelru.LRU[catalog.Ref, string]
+	// calm has the sums of the repositories in which the lists showed nothing to do: see listing.
+	calm map[string]uint64
+	// swept is the revision at which the last sweep began.
+	swept uint64
+	// losses is the number of losses of the registry before the last whole sweep.
+	losses int
+	stored progress
 	// unread has the errors of what this sweep can't read, by repository; "" is the list of repositories.
 	unread map[string]error
 	// unreadBefore is unread of the sweep before.
 	unreadBefore map[string]error
-	// owed are the repositories that an urgent sweep could not read, so that the next one must be urgent for
-	// them.
-	owed map[string]bool
+	// owed are the repositories that an urgent sweep did not read, so that the next one must be as deep for them.
+	owed map[string]depth
+	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
+	left     map[string]bool
+	draining bool
 
 	// The rest is about the sweep in progress.
 
 	pace *work.Pace
 	// first: this site, below headquarters, has no record of an earlier sweep.
 	first bool
-	// urgent: notifications may have been missed.
-	urgent bool
+	// depth is regular, unless notifications may have been missed.
+	depth depth
+	// large: there are more tags than are checked after each start.
+	large bool
+	// recent is the revision after which records count as changed.
+	recent uint64
+	// beside is what is left of maxBeside.
+	beside int
+	// busy are the repositories of a large catalog with refs that wait for something.
+	busy map[string]bool
+	// at is the repository that is being swept.
+	at listing
 	// probed: it is known whether the registry may have a referrers API, and referrersAPI says so.
 	probed, referrersAPI bool
-	// newReferrers and newIndexes replace referrers and indexes at the end.
-	newReferrers, newIndexes map[catalog.Ref]string
 	// missing are refs that the registry should show and does not list. They go into the queue together at
 	// the end, so that many deletions are seen to be many.
 	missing []*catalogv1.Record
@@ -174,13 +205,19 @@ type Sweeper struct {
 	unavailable error
 }
 
+// maxRemembered bounds the refs and fallback tags in memory. The others cost more requests when it is their turn.
+const maxRemembered = 30_000
+
 // New returns a Sweeper that has not swept yet.
 func New(deps Deps) *Sweeper {
 	interval := deps.Config.Sweep.Interval
+	referrers, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil) // only a size below 1 is an error
+	indexes, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
 		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
 		share: newShare(interval / 2), Changes: newChanges(interval),
-		referrers: map[catalog.Ref]string{}, unread: map[string]error{}, owed: map[string]bool{},
+		referrers: referrers, indexes: indexes, calm: map[string]uint64{},
+		unread: map[string]error{}, owed: map[string]depth{}, left: map[string]bool{},
 	}
 }
 
@@ -199,6 +236,8 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if _, err := s.CheckMarker(ctx); err != nil {
 		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
+	losses, head := s.Baseline.DistrustNow().Losses, s.Desired.Catalog().Position().GetRevision()
+	s.choose(neverSwept)
 	if err := s.releaseUnknownHolds(ctx); err != nil {
 		s.Logger.Warn("holds are released at the next sweep", "error", err)
 	}
@@ -206,8 +245,8 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {
 		return err
 	}
-	s.end()
-	s.wholeRequests = s.requests
+	s.queueMissing()
+	s.requests, s.wholeRequests = s.pace.Asked, s.pace.Asked
 	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
@@ -218,6 +257,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		s.unread = map[string]error{}
 		return s.unavailable
 	}
+	s.end(head, losses)
 	if neverSwept {
 		if err := s.Store.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
 			return err
@@ -229,9 +269,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 // sweepRepositories sweeps the given repositories and those of all records. Those that the last sweep could
 // not read come last, since each may take long again.
 func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
-	for rec := range s.Desired.Catalog().Records() {
-		repos = append(repos, rec.GetRepository())
-	}
+	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
 	swept := map[string]bool{}
 	for _, repo := range repos {
 		if swept[repo] || desired.OwnRepository(repo) {
@@ -245,6 +283,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 			return ctx.Err()
 		}
 	}
+	maps.DeleteFunc(s.calm, func(repo string, _ uint64) bool { return !swept[repo] })
 	until := time.Now().Add(retryTime)
 	for repo, was := range s.unreadBefore {
 		if !swept[repo] {
@@ -265,18 +304,32 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 
 // Begin prepares the state of a new sweep.
 func (s *Sweeper) Begin(urgent bool) {
-	s.urgent, s.probed, s.referrersAPI, s.unavailable, s.missing = urgent, false, false, nil, nil
+	s.depth, s.probed, s.referrersAPI, s.unavailable, s.missing = regular, false, false, nil, nil
+	if urgent {
+		s.depth = whole
+	}
 	s.unreadBefore, s.unread, s.skipped, s.holds = s.unread, map[string]error{}, false, nil
-	s.newReferrers = make(map[catalog.Ref]string, len(s.referrers))
-	s.newIndexes = make(map[catalog.Ref]string, len(s.indexes))
 	s.number++
-	s.share.begin(urgent)
-	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most))
+	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most)+len(s.calm))
 	s.pace = work.NewPace(expected, s.Spread, s.Stale)
 	s.pace.Rushed = urgent
 }
 
-func (s *Sweeper) end() {
+// end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
+func (s *Sweeper) end(revision uint64, losses int) {
+	if s.swept = revision; s.depth == whole {
+		s.losses = losses
+	}
+	if s.depth != quick {
+		s.share.end()
+	}
+	if s.large {
+		s.save()
+	}
+}
+
+// queueMissing queues the missing refs, oldest first.
+func (s *Sweeper) queueMissing() {
 	slices.SortFunc(s.missing, func(a, b *catalogv1.Record) int { return catalog.CompareAge(b, a) })
 	for _, rec := range s.missing {
 		s.Judge.NoteMissing(catalog.RefOf(rec))
@@ -284,8 +337,5 @@ func (s *Sweeper) end() {
 	for _, rec := range s.missing {
 		s.Queue.AddFor(work.KeyOf(catalog.RefOf(rec)), work.SweptWhole)
 	}
-	s.referrers, s.indexes, s.requests = s.newReferrers, s.newIndexes, s.pace.Asked
-	if s.unavailable == nil {
-		s.share.end()
-	}
+	s.missing = nil
 }

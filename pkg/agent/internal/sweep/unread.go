@@ -99,7 +99,7 @@ func (s *Sweeper) unreadErr() error {
 func (s *Sweeper) retryUnread(ctx context.Context) error {
 	number, share, until := s.number, s.share, time.Now().Add(retryTime)
 	s.Begin(false)
-	s.number, s.newReferrers, s.newIndexes = number, s.referrers, s.indexes
+	s.number = number
 	s.share.begin(true)
 	defer func() { s.share = share }()
 	for part, was := range s.unreadBefore {
@@ -128,7 +128,8 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 			return s.unavailable
 		}
 	}
-	s.end()
+	s.queueMissing()
+	s.requests = s.pace.Asked
 	return s.unreadErr()
 }
 

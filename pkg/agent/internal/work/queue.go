@@ -67,6 +67,9 @@ const (
 // Queue has each key at most once, gives a key to one worker at a time, and returns failed keys after a growing wait.
 // A key that is added while a worker has it is processed again afterwards. lines.go says which key is next.
 type Queue struct {
+	// Backlog is the number of keys at which the queue is full: see backlog.go.
+	Backlog int
+
 	mu       sync.Mutex
 	lines    lines
 	queued   map[Key]entry
@@ -80,6 +83,7 @@ type Queue struct {
 	ended    chan struct{} // closed when work on some key ends; nil while nobody waits for that
 	parking  parking
 	stopped  bool
+	admitted time.Time // see Admits
 }
 
 // waiting is the wait of a key. Hurry does not end a firm one, which somebody asked for.
@@ -93,7 +97,8 @@ type waiting struct {
 // NewQueue returns an empty queue.
 func NewQueue() *Queue {
 	return &Queue{
-		lines: newLines(), queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{},
+		Backlog: defaultBacklog,
+		lines:   newLines(), queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{},
 		unranked: map[Key]bool{}, timers: map[Key]*waiting{}, failed: map[Key]int{}, wake: make(chan struct{}, 1),
 	}
 }
@@ -402,7 +407,7 @@ func (q *Queue) Stop() {
 func (q *Queue) Idle() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.queued)+len(q.active)+len(q.timers) == 0
+	return q.lenLocked() == 0
 }
 
 // HasSwept reports whether a key that the sweep added for a record is queued or processed.

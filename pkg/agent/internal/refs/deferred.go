@@ -1,0 +1,50 @@
+package refs
+
+import "github.com/fanout-io/fanout/pkg/catalog"
+
+// deferred are the repositories with records that are not looked at yet, because the queue is full.
+type deferred struct {
+	has   map[string]bool
+	order []string
+	below uint64 // the revision before the first of these records
+}
+
+// Defer notes that a record is neither delivered nor pending, as far as is known. Reached stays below it until
+// TakeDeferred has returned all repositories.
+func (t *Table) Defer(ref catalog.Ref, revision uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := &t.deferred
+	if len(d.order) == 0 {
+		*d = deferred{has: map[string]bool{}, below: revision - 1}
+	}
+	if d.below = min(d.below, revision-1); !d.has[ref.Repository] {
+		d.has[ref.Repository], d.order = true, append(d.order, ref.Repository)
+	}
+}
+
+// TakeDeferred returns the repository that was deferred first. There must be one. The caller looks at all of its records
+// before the next Reach.
+func (t *Table) TakeDeferred() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := &t.deferred
+	repo := d.order[0]
+	d.order = d.order[1:]
+	delete(d.has, repo)
+	return repo
+}
+
+// IsDeferred reports whether a repository has deferred records.
+func (t *Table) IsDeferred(repo string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.deferred.has[repo]
+}
+
+// HasDeferred reports whether any repository has deferred records.
+func (t *Table) HasDeferred() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.deferred.order) > 0
+}
