@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -31,48 +29,42 @@ type heldContent struct {
 }
 
 // listHeld returns the held content that this site still needs, in the order of repositories.
-func (x *Auditor) listHeld(snap *catalog.Snapshot) ([]heldContent, error) {
-	known, err := x.Registry.Holds()
-	if err != nil {
+func (x *Auditor) listHeld(snap *catalog.Snapshot) (out []heldContent, _ error) {
+	for repo := range snap.Repositories("**") {
+		held, err := x.heldFor(snap, repo)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, held...)
+	}
+	return out, nil
+}
+
+// heldFor is listHeld for one repository.
+func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldContent, _ error) {
+	known, err := x.Registry.HoldsFor(repo)
+	if err != nil || len(known) == 0 {
 		return nil, err
 	}
-	byRepo := map[string]map[string]bool{}
-	var repos []string
-	for k := range known {
-		repo, digest, ok := strings.Cut(k, "@")
-		if !ok {
-			continue
+	for rec := range snap.Repository(repo) {
+		holds := known[rec.GetTarget().GetDigest()]
+		if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
+			out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
 		}
-		if byRepo[repo] == nil {
-			byRepo[repo] = map[string]bool{}
-			repos = append(repos, repo)
+		if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
+			out = append(out, heldContent{rec: x.Desired.Project(rec), why: "it is held so that its pin can be repaired"})
 		}
-		byRepo[repo][digest] = true
-	}
-	slices.Sort(repos)
-	var out []heldContent
-	for _, repo := range repos {
-		for rec := range snap.Repository(repo) {
-			holds := byRepo[repo][rec.GetTarget().GetDigest()]
-			if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
-				out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
-			}
-			if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
-				out = append(out, heldContent{rec: x.Desired.Project(rec), why: "it is held so that its pin can be repaired"})
-			}
-			for c := range snap.Conflicts(catalog.RefOf(rec)) {
-				if c.GetSite() == x.Config.Site && byRepo[repo][c.GetTarget().GetDigest()] {
-					out = append(out, heldContent{
-						rec: &catalogv1.Record{Repository: repo, Tag: rec.GetTag(), Target: c.GetTarget(),
-							Revision: rec.GetRevision()},
-						why: "it is held because it lost a conflict that is not resolved yet", alone: true,
-					})
-				}
+		for c := range snap.Conflicts(catalog.RefOf(rec)) {
+			if c.GetSite() == x.Config.Site && known[c.GetTarget().GetDigest()] {
+				out = append(out, heldContent{
+					rec: &catalogv1.Record{Repository: repo, Tag: rec.GetTag(), Target: c.GetTarget(), Revision: rec.GetRevision()},
+					why: "it is held because it lost a conflict that is not resolved yet", alone: true,
+				})
 			}
 		}
 	}
 	for i, h := range out {
-		out[i].place = x.Registry.PlaceOf(h.rec.GetRepository(), h.rec.GetTarget().GetDigest())
+		out[i].place = x.Registry.PlaceOf(repo, h.rec.GetTarget().GetDigest())
 	}
 	return out, nil
 }
@@ -120,7 +112,7 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 
 // RepairHolds delivers lost content that is held for a ref again, with the tags that hold it.
 func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
-	all, err := x.listHeld(x.Desired.Catalog())
+	all, err := x.heldFor(x.Desired.Catalog(), ref.Repository)
 	if err != nil {
 		return err
 	}

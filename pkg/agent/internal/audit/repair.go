@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -82,13 +83,25 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// refsContaining returns the live records that contain a digest.
-func (x *Auditor) refsContaining(ctx context.Context, digest string) []*catalogv1.Record {
-	var out []*catalogv1.Record
+// refsContaining returns the live records that contain a digest, and have their content in one of some sorted places.
+func (x *Auditor) refsContaining(ctx context.Context, digest string, places []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
-	for rec := range snap.Records() {
-		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
+	add := func(rec *catalogv1.Record) {
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) &&
+			x.Content.IsUnder(ctx, rec, digest) {
 			out = append(out, rec)
+		}
+	}
+	for _, repo := range places {
+		for rec := range snap.Repository(repo) {
+			add(rec)
+		}
+	}
+	if slices.Contains(places, registry.HeldRepository) {
+		for rec := range snap.Marked() {
+			if _, added := slices.BinarySearch(places, rec.GetRepository()); !added && len(rec.GetReleases()) > 0 {
+				add(rec)
+			}
 		}
 	}
 	return out

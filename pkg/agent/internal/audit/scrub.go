@@ -31,7 +31,7 @@ const (
 type ScrubState struct {
 	// Ends is when the pass should be through.
 	Ends time.Time `json:"ends"`
-	// At is the digest that was checked last, as hex; empty: none yet.
+	// At is the digest that was checked last, as hex and after its prefix; empty: none yet.
 	At string `json:"at,omitempty"`
 }
 
@@ -115,7 +115,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
-			if !due(place(item.Digest)) {
+			if !due(place(item.Prefix + item.Digest)) {
 				return false
 			}
 			for !s.check(ctx, item) {
@@ -126,7 +126,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 			if ctx.Err() != nil {
 				return false // the check may be incomplete
 			}
-			s.state.At = item.Digest
+			s.state.At = item.Prefix + item.Digest
 			s.keep(false)
 		}
 		if end == "" {

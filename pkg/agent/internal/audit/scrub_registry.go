@@ -2,11 +2,15 @@ package audit
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
 	"strings"
-	"sync"
+	"time"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"golang.org/x/time/rate"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -14,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -48,11 +53,19 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 
 // ScrubList yields the digests between two others that lie under live records and held content.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
-	return listSorted(ctx, x.Config.DataDir, x.Logger, after, before, x.addContent)
+	snap := x.Desired.Catalog()
+	if snap.Len() > scrubByRepository*x.Desired.Few {
+		return x.listByRepository(ctx, snap, after, before)
+	}
+	return listSorted(ctx, x.Config.DataDir, x.Logger, after, before, func(ctx context.Context, w *window) {
+		for repo := range snap.Repositories("**") {
+			x.addContent(ctx, w, repo)
+		}
+	})
 }
 
-// addContent adds all digests that lie under live records and held content to a window.
-func (x *Auditor) addContent(ctx context.Context, w *window) {
+// addContent adds all digests that lie under the live records and the held content of a repository to a window.
+func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
 	snap := x.Desired.Catalog()
 	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
 		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
@@ -73,7 +86,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window) {
 			})
 		}
 	}
-	for rec := range snap.Records() {
+	for rec := range snap.Repository(repository) {
 		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
 			for _, t := range catalog.Content(rec) {
 				repo := rec.GetRepository()
@@ -89,12 +102,14 @@ func (x *Auditor) addContent(ctx context.Context, w *window) {
 			return
 		}
 	}
-	held, err := x.listHeld(snap)
+	held, err := x.heldFor(snap, repository)
 	if err != nil {
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
 	for _, h := range held {
 		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.place)
+		w.add(h.rec.GetTarget().GetDigest(), true, 0, h.place) // the window may have been emptied since
+		w.addHold(h.rec.GetTarget().GetDigest(), repository)
 	}
 }
 
@@ -104,19 +119,16 @@ type Scrubbing struct {
 	Pace    *rate.Limiter
 	Metrics metrics.ScrubMetrics
 
-	failures int // failed repairs in a row
+	failures int                               // failed repairs in a row
+	read     *simplelru.LRU[string, time.Time] // see wasRead
 }
 
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
 func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	c, digest := w.A.newChecker(true, w.Pace), digests.FromHex(item.Digest)
-	held := sync.OnceValue(func() []heldContent { // it reads all holds, and an intact blob needs none
-		held, err := w.A.listHeld(w.A.Desired.Catalog())
-		if err != nil {
-			w.A.Logger.Warn("listing held content failed", "error", err)
-		}
-		return held
-	})
+	shared := item.Prefix != "" && !item.Manifest
+	wasRead := shared && w.wasRead(digest)
+	c.sound[sha256.Sum256([]byte(digest))] = wasRead
 	faults := map[string]*local.Fault{}
 	for _, repo := range item.Repos {
 		c.enter(repo)
@@ -124,9 +136,9 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 		var err error
 		if item.Manifest {
 			t, err = c.checkManifest(ctx, digest)
-			for _, h := range held() {
-				if err == nil && t == nil && h.place == repo && h.rec.GetTarget().GetDigest() == digest {
-					t, err = c.checkHoldTag(ctx, h.rec.GetRepository(), digest)
+			for _, owner := range item.Holds {
+				if err == nil && t == nil {
+					t, err = w.checkHold(ctx, c, owner, digest)
 				}
 			}
 		} else if p := item.Foreign[repo]; p != nil {
@@ -141,6 +153,12 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 			faults[repo] = t
 		}
 	}
+	if shared && len(faults) > 0 {
+		return w.Check(ctx, w.withSharers(item))
+	}
+	if shared && !wasRead && c.counts.bytes.Load() > 0 {
+		w.read.Add(digest, time.Now())
+	}
 	w.Metrics.Checked.Inc()
 	w.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
 	if len(faults) == 0 {
@@ -149,7 +167,7 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	if w.A.Registry.Ping(ctx) != nil {
 		return false
 	}
-	if err := w.repair(ctx, item, digest, faults, held()); err != nil && ctx.Err() == nil {
+	if err := w.repair(ctx, item, digest, faults); err != nil && ctx.Err() == nil {
 		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
 		if w.failures++; w.failures < scrubTries {
 			return false
@@ -161,17 +179,35 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	return true
 }
 
+// checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
+func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Fault, error) {
+	if w.A.Registry.PlaceOf(owner, digest) != c.repo {
+		return nil, nil
+	}
+	t, err := c.checkHoldTag(ctx, owner, digest)
+	if t == nil {
+		return nil, err
+	}
+	held, _ := w.A.heldFor(w.A.Desired.Catalog(), owner) // it may have been released since it was listed
+	if !slices.ContainsFunc(held, func(h heldContent) bool { return h.rec.GetTarget().GetDigest() == digest }) {
+		return nil, nil
+	}
+	return t, nil
+}
+
 // repair delivers lost or damaged content again, and reports it in an event.
-func (w *Scrubbing) repair(
-	ctx context.Context, item scrubItem, digest string, faults map[string]*local.Fault, held []heldContent,
-) error {
+func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, faults map[string]*local.Fault) error {
+	held, err := w.A.listHeld(w.A.Desired.Catalog())
+	if err != nil {
+		w.A.Logger.Warn("listing held content failed", "error", err)
+	}
 	var diffs []local.Defect
 	for _, h := range held {
 		if t := faults[h.place]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
 			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
 		}
 	}
-	for _, rec := range w.A.refsContaining(ctx, digest) {
+	for _, rec := range w.A.refsContaining(ctx, digest, slices.Sorted(maps.Keys(faults))) {
 		t := faults[rec.GetRepository()]
 		if t == nil && len(rec.GetReleases()) > 0 {
 			t = faults[registry.HeldRepository]
@@ -217,8 +253,7 @@ func (w *Scrubbing) repair(
 // them alone.
 func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
-	pending, _ := w.A.Refs.AllPending()
-	if p := pending[ref.String()]; p != nil && p.GetState() != "drifted" && p.GetState() != "accepted" && p.GetState() != "held" {
+	if s := w.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
 		return false, nil
 	}
 	if len(rec.GetReleases()) > 0 {

@@ -132,6 +132,9 @@ func (w *window) addItem(it scrubItem) {
 			w.add(digest, it.Manifest, it.Size, repo)
 		}
 	}
+	for _, repo := range it.Holds {
+		w.addHold(digest, repo)
+	}
 }
 
 func (s *spill) close() {

@@ -20,13 +20,15 @@ func withinAll(scopes []*catalogv1.Scope, repo string) bool {
 // viewed yields the live records of a view that lie within the scopes, in the order of refs.
 func viewed(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope) func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
-		view, repo, in := snap.View(scope), "", false
-		for rec := range snap.Records() {
-			if r := rec.GetRepository(); r != repo {
-				repo, in = r, withinAll(within, r)
+		view := snap.View(scope)
+		for repo := range snap.Repositories("**") {
+			if !withinAll(within, repo) {
+				continue
 			}
-			if in && !catalog.Tombstone(rec) && view.Match(rec) && !yield(rec) {
-				return
+			for rec := range snap.Repository(repo) {
+				if !catalog.Tombstone(rec) && view.Match(rec) && !yield(rec) {
+					return
+				}
 			}
 		}
 	}

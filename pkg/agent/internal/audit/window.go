@@ -16,6 +16,10 @@ type scrubItem struct {
 	Manifest bool
 	Size     int64
 	Repos    []string
+	// Prefix is the part of its position before the digest: see scrub_large.go.
+	Prefix string `json:"-"`
+	// Holds are the repositories for which this manifest is held.
+	Holds []string `json:",omitempty"`
 	// Foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
 	Foreign map[string]*transferv1.Purpose
 }
@@ -32,6 +36,13 @@ type window struct {
 func (w *window) add(digest string, manifest bool, size int64, repo string) {
 	if it, fresh := w.item(digest, manifest, size, repo); !fresh && it != nil {
 		delete(it.Foreign, repo) // something needs it
+	}
+}
+
+// addHold notes that a manifest, which was just added, is held for a repository.
+func (w *window) addHold(digest, repo string) {
+	if it := w.items[digests.Hex(digest)]; it != nil && !slices.Contains(it.Holds, repo) {
+		it.Holds = append(it.Holds, repo)
 	}
 }
 

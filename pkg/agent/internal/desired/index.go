@@ -10,7 +10,7 @@ import (
 )
 
 // byRepository caches what follows from the records of a repository in one snapshot, since a sweep asks for it for each
-// tag or hold.
+// tag or hold. It has few repositories, so go through them in order.
 type byRepository[T any] struct {
 	mu     sync.Mutex
 	snap   *catalog.Snapshot
@@ -20,10 +20,11 @@ type byRepository[T any] struct {
 func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.snap != snap {
-		c.snap, c.values = snap, map[string]T{}
-	}
-	if _, ok := c.values[repo]; !ok {
+	const atMost = 64
+	if _, ok := c.values[repo]; !ok || c.snap != snap {
+		if c.snap != snap || len(c.values) >= atMost {
+			c.snap, c.values = snap, map[string]T{}
+		}
 		c.values[repo] = find(snap, repo)
 	}
 	return c.values[repo]

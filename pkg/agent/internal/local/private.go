@@ -192,3 +192,18 @@ func (r *Registry) PrivateTags(ctx context.Context) (map[string]bool, error) {
 	}
 	return tags, nil
 }
+
+// HoldsFor returns the digests of the Holds of one repository.
+func (r *Registry) HoldsFor(repo string) (map[string]bool, error) {
+	holds := map[string]bool{}
+	for _, prefix := range []string{holdKeys, privateKeys} {
+		stored, err := r.Store.Values(prefix + repo + "@")
+		if err != nil {
+			return nil, err
+		}
+		for digest := range stored {
+			holds[digest] = true
+		}
+	}
+	return holds, nil
+}

@@ -41,7 +41,7 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 		errs = append(errs, err)
 		return !needed && err == nil
 	}
-	keys := slices.DeleteFunc(slices.Collect(maps.Keys(held)), func(key string) bool { return !unneeded(key) })
+	keys := slices.DeleteFunc(s.dueHolds(held), func(key string) bool { return !unneeded(key) })
 	if len(keys) > 0 && !s.sync(ctx) {
 		return errors.Join(errs...)
 	}
@@ -68,6 +68,23 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 	}
 	unmoved, err := s.moveHolds(ctx)
 	return errors.Join(append(errs, err, s.reportImmutable(held, append(immutable, unmoved...)), s.checkPrivateHolds(ctx))...)
+}
+
+// holdsEvery is in how many sweeps each hold is examined once, if there are many.
+const holdsEvery = 12
+
+// dueHolds returns the keys of the holds that this sweep examines. They are sorted, since a hold takes all records of its
+// repository.
+func (s *Sweeper) dueHolds(holds map[string]bool) []string {
+	keys := slices.Collect(maps.Keys(holds))
+	if len(keys) > s.Desired.Few {
+		keys = slices.DeleteFunc(keys, func(key string) bool {
+			repo, _, _ := strings.Cut(key, "@")
+			return hashOf(repo)%holdsEvery != s.number%holdsEvery
+		})
+	}
+	slices.Sort(keys)
+	return keys
 }
 
 // sync waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog

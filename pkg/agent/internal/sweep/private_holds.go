@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -22,7 +24,7 @@ func (s *Sweeper) moveHolds(ctx context.Context) (immutable []string, failed err
 	if err != nil || s.unavailable != nil {
 		return nil, err
 	}
-	for key := range holds {
+	for _, key := range s.dueHolds(holds) {
 		repo, digest, _ := strings.Cut(key, "@")
 		needed, err := s.needsHold(s.Desired.Catalog(), repo, digest)
 		if needed && err == nil {
@@ -65,11 +67,17 @@ func (s *Sweeper) checkPrivateHolds(ctx context.Context) error {
 		return err
 	}
 	var errs []error
+	var lost []string
 	for tag, key := range put {
-		if repo, digest, _ := strings.Cut(key, "@"); !tags[tag] {
-			errs = append(errs, s.repairHold(repo, digest))
+		if !tags[tag] {
+			lost = append(lost, key)
 		}
 		delete(tags, tag)
+	}
+	slices.Sort(lost)
+	for _, key := range lost {
+		repo, digest, _ := strings.Cut(key, "@")
+		errs = append(errs, s.repairHold(repo, digest))
 	}
 	return errors.Join(append(errs, s.settleStrangers(ctx, tags))...)
 }
@@ -112,14 +120,16 @@ func (s *Sweeper) settleStrangers(ctx context.Context, tags map[string]bool) err
 	}
 	alone, err := s.aloneHere(ctx)
 	errs, snap, releaser := []error{err}, s.Desired.Catalog(), s.Registry.Releaser()
-	for tag := range s.strangers {
+	byRepository := func(a, b string) int { return strings.Compare(suffix(a), suffix(b)) }
+	lost := lostConflicts(snap)
+	for _, tag := range slices.SortedFunc(maps.Keys(s.strangers), byRepository) {
 		repo, digest := repos[suffix(tag)], local.HeldDigest(tag)
 		needed, err := s.needsHold(snap, repo, digest)
 		switch {
 		case err != nil:
 		case needed:
 			err = s.Registry.NotePrivateHold(repo, digest)
-		case before[tag] && alone && s.Config.Registry.Shared == "" && !lostConflict(snap, repo, digest):
+		case before[tag] && alone && s.Config.Registry.Shared == "" && !lost[repo+"@"+digest]:
 			err = releaser.ReleasePrivate(ctx, repo, digest)
 		}
 		if !errors.Is(err, registry.ErrUnsupported) {

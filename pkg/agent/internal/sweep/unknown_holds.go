@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -62,7 +63,7 @@ func (s *Sweeper) noteHold(ctx context.Context, ref catalog.Ref, shown string) e
 
 // inCatalog reports whether the catalog has a record of a repository. If not, another group may deliver it here.
 func (s *Sweeper) inCatalog(repo string) bool {
-	for range s.Desired.Catalog().Repository(repo) {
+	for range s.Desired.Catalog().Refs(repo) {
 		return true
 	}
 	return false
@@ -95,7 +96,8 @@ func (s *Sweeper) releaseUnknownHolds(ctx context.Context) error {
 	}
 	own, snap := s.holdsHere(maps.Keys(known)), s.Desired.Catalog()
 	var errs []error
-	for key := range noted {
+	lost := lostConflicts(snap)
+	for _, key := range slices.Sorted(maps.Keys(noted)) {
 		repo, digest, _ := strings.Cut(key, "@")
 		if s.Desired.Shadows(repo) {
 			continue
@@ -103,7 +105,7 @@ func (s *Sweeper) releaseUnknownHolds(ctx context.Context) error {
 		if tag := local.HoldTag(digest); !own[s.Names.Rules.Name(repo)+":"+tag] { // else ReleaseHolds removes it
 			needed, err := s.needsHold(snap, repo, digest)
 			moved := s.Registry.PlaceOf(repo, digest) != repo
-			needed = !moved && (needed || lostConflict(snap, repo, digest))
+			needed = !moved && (needed || lost[key])
 			if err == nil && !needed {
 				err = s.Registry.DeleteTag(ctx, s.Names.Tenant(repo), tag)
 			}
@@ -120,14 +122,13 @@ func (s *Sweeper) releaseUnknownHolds(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// lostConflict reports whether content lost a conflict, at whatever site, that is not resolved.
-func lostConflict(snap *catalog.Snapshot, repo, digest string) bool {
+// lostConflicts returns "repository@digest" of the content that lost a conflict, at whatever site, that is not resolved.
+func lostConflicts(snap *catalog.Snapshot) map[string]bool {
+	lost := map[string]bool{}
 	for c := range snap.AllConflicts() {
-		if c.GetRepository() == repo && c.GetTarget().GetDigest() == digest {
-			return true
-		}
+		lost[c.GetRepository()+"@"+c.GetTarget().GetDigest()] = true
 	}
-	return false
+	return lost
 }
 
 // aloneHere reports whether no other fabric uses the registry. Below headquarters, two would overwrite each other's tags.

@@ -55,7 +55,7 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	}
 	records, held := snap.Repository(repo), repo == registry.HeldRepository
 	if held {
-		records = snap.Records() // staged content has no tag there until all of it has arrived
+		records = snap.Marked() // staged content has no tag there until all of it has arrived
 	}
 	for rec := range records {
 		if catalog.Tombstone(rec) || catalog.Expired(rec) || held && len(rec.GetReleases()) == 0 {

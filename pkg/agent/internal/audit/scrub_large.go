@@ -1,0 +1,81 @@
+package audit
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// To list digests in order takes all manifests, for each slice of a pass and after each start. A large catalog has more
+// of them than the cache. So there the scrub takes one repository at a time, in the order of the hashes of their names,
+// and the catalog is its index. A pass then reads each manifest for one list only, and no list is longer than a
+// repository. The position is that hash and a digest, so it is as evenly distributed as a digest alone.
+
+const (
+	// scrubByRepository is the size of a catalog, in multiples of desired.View.Few, above which that is done.
+	scrubByRepository = 20
+	// maxShared bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
+	maxShared = 50_000
+)
+
+// listByRepository yields the items between two positions.
+func (x *Auditor) listByRepository(ctx context.Context, snap *catalog.Snapshot, after, before string) iter.Seq[scrubItem] {
+	repos := map[string]string{}
+	for repo := range snap.Repositories("**") {
+		hash := digests.Hex(registry.DigestOf([]byte(repo)))
+		if (hash > after || strings.HasPrefix(after, hash)) && (before == "" || hash < before) {
+			repos[hash] = repo
+		}
+	}
+	return func(yield func(scrubItem) bool) {
+		for _, hash := range slices.Sorted(maps.Keys(repos)) {
+			from, begun := strings.CutPrefix(after, hash)
+			if !begun {
+				from = ""
+			}
+			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
+			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, "", add) {
+				if it.Prefix = hash; !yield(it) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// wasRead reports whether the bytes of a blob were found correct for another repository a short time ago. A registry
+// stores them once.
+func (w *Scrubbing) wasRead(digest string) bool {
+	if w.read == nil {
+		w.read, _ = simplelru.NewLRU[string, time.Time](maxShared, nil) // only a size below 1 is an error
+	}
+	at, ok := w.read.Get(digest)
+	return ok && time.Since(at) < w.A.Config.Scrub.Interval/2
+}
+
+// withSharers returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
+// one of them mostly is in all, and must not wait for their turns.
+func (w *Scrubbing) withSharers(item scrubItem) scrubItem {
+	names, err := w.A.Store.BlobRepositories(digests.FromHex(item.Digest))
+	if err != nil {
+		w.A.Logger.Warn("listing the repositories of a blob failed", "error", err)
+	}
+	slices.Sort(names)
+	own := item.Repos
+	item.Prefix, item.Repos = "", slices.Clone(own)
+	for repo := range w.A.Desired.Catalog().Repositories("**") {
+		if _, has := slices.BinarySearch(names, w.A.Store.Name(repo)); has && !slices.Contains(own, repo) {
+			item.Repos = append(item.Repos, repo)
+		}
+	}
+	return item
+}
