@@ -41,7 +41,8 @@ func (a *app) catalogSaveCommand() *cobra.Command {
 		Short: "Save the agent's catalog to a file",
 		Long: `Save the agent's catalog to FILE, or to stdout if FILE is "-". An existing file is replaced only
 after the whole catalog was received and checked. An agent at headquarters has the whole catalog;
-other agents have the part that their group subscribes to.
+other agents have the part that their group subscribes to. A group with subscribe.keep or
+subscribe.tags, and no groups below it, has only the tags that it keeps.
 
 Save the catalog regularly and before each upgrade.`,
 		Example: `  fanoutctl catalog save /backup/catalog
@@ -195,6 +196,10 @@ func download(ctx context.Context, c *client.Client, w io.Writer) (*catalog.Snap
 
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
 	doc := func(snap *catalog.Snapshot) view.SavedCatalog {
+		if snap.Partial() != nil {
+			fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
+				screen.Clean(keptOnly(snap.Partial())))
+		}
 		at := snap.Position()
 		return view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: at.GetEpoch(),
 			Revision: at.GetRevision(), Records: uint64(snap.Len())}
@@ -345,13 +350,26 @@ func partOnly(saved *catalog.Snapshot) string {
 		if len(s.GetExclude()) > 0 {
 			text += " except " + strings.Join(s.GetExclude(), " ")
 		}
-		if s.GetKeep() > 0 {
-			text += " (the newest " + view.Plural(int(s.GetKeep()), "tag") + ")"
-		}
 		subs = append(subs, text)
 	}
 	if len(subs) == 0 {
 		return "its repositories are unknown"
 	}
-	return strings.Join(subs, ", ") + ", as far as the groups above it had them"
+	text := strings.Join(subs, ", ") + ", as far as the groups above it had them"
+	if p := saved.Partial(); p != nil {
+		text += ", and of these only " + keptOnly(p)
+	}
+	return text
+}
+
+// keptOnly describes the tags that a partial catalog has.
+func keptOnly(p *catalogv1.Partial) string {
+	text := "the tags"
+	if p.GetKeep() > 0 {
+		text = "the newest " + view.Plural(int(p.GetKeep()), "image") + " of each repository"
+	}
+	if p.GetTags() != nil {
+		return text + " that subscribe.tags of " + p.GetGroup() + " selects"
+	}
+	return text + " (subscribe.keep of " + p.GetGroup() + ")"
 }

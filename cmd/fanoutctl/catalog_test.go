@@ -181,6 +181,28 @@ func TestCatalogRestore(t *testing.T) {
 	}
 }
 
+func TestCatalog_SaysWhatAPartialOneLacks(t *testing.T) {
+	hq, err := catalog.Restore(bytes.NewReader(written(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, partial := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}, &catalogv1.Partial{Group: "hq/sz", Keep: 3}
+	im := &catalogv1.Import{Position: hq.Snapshot().Offer(all).Partial(partial).Position(), Demand: all, Partial: partial, Resync: "r", End: true}
+	city, saved := catalog.New(), new(bytes.Buffer)
+	city.Apply(&catalogv1.Command{Level: catalog.FeatureLevel, Changes: []*catalogv1.Change{{Kind: &catalogv1.Change_Import{Import: im}}}})
+	if _, err := city.Snapshot().WriteTo(saved); err != nil {
+		t.Fatal(err)
+	}
+	const lacks = "only the newest 3 images of each repository"
+	from := onSocket(t, &keeper{has: saved.Bytes()})
+	if r := runCtl(t, "--server", onSocket(t, &keeper{}), "catalog", "adopt", "--from", from); r.code != exitFailed || !strings.Contains(r.err, lacks) {
+		t.Errorf("adopt: %+v", r)
+	}
+	if r := runCtl(t, "--server", from, "catalog", "save", "-"); r.code != 0 || !strings.Contains(r.err, lacks) {
+		t.Errorf("save: %d %s", r.code, r.err)
+	}
+}
+
 func TestCatalogAdopt(t *testing.T) {
 	part := written(t, "app/**")
 	from, to := onSocket(t, &keeper{has: part}), &keeper{}

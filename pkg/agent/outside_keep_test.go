@@ -2,11 +2,15 @@ package agent_test
 
 import (
 	"errors"
+	"fmt"
+	"io"
+	"regexp"
 	"testing"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -59,4 +63,76 @@ func testSignatureStaysUntilItsImageGoes(t *testing.T) {
 	gd.shows("app/web:latest", next)
 	time.Sleep(time.Second)
 	must(t, gd.gone(signature))
+}
+
+// holds waits until the site's catalog has a number of live records.
+func (s *site) holds(records int) {
+	s.t.Helper()
+	world.Eventually(s.t, time.Hour, func() error {
+		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{Local: true})
+		n := -1
+		for ; err == nil; n++ {
+			_, err = stream.Recv()
+		}
+		if n != records {
+			time.Sleep(10 * time.Second)
+			return fmt.Errorf("%s has %d records (%w), want %d", s.name, n, err, records)
+		}
+		return nil
+	})
+}
+
+// TestCityHoldsOnlyWhatItKeeps: records leave when every member has removed their tags, and return when they are needed.
+func TestCityHoldsOnlyWhatItKeeps(t *testing.T) { outside(t, testCityHoldsOnlyWhatItKeeps) }
+
+func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
+	const keep = "subscribe: {keep: 2}\n"
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "a", group: "hq/sz", extra: keep},
+		spec{name: "b", group: "hq/sz", extra: keep}, spec{name: "w", group: "hq/sz", extra: keep + witness})
+	hq, a, b := sites["hq-a"], sites["a"], sites["b"]
+	digests := map[string]string{}
+	push := func(tags ...string) {
+		for _, tag := range tags {
+			digests[tag] = hq.push("app/web:"+tag, image(100, 1))
+			a.shows("app/web:"+tag, digests[tag])
+		}
+	}
+	push("1", "2", "3", "4")
+	a.holds(2)
+	b.shows("app/web:3", digests["3"])
+	_, err := a.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "a"})
+	must(t, says(fmt.Sprint(err), "subscribe.keep limits it to the newest 2 images", "ask an agent of hq"))
+	stream, err := hq.admin.Verify(t.Context(), &adminv1.VerifyRequest{Site: "a"})
+	for m := (&adminv1.VerifyResponse{}); err == nil; m, err = stream.Recv() {
+		if d := m.GetDifference(); d != nil {
+			t.Errorf("verify finds %v", d)
+		}
+	}
+	if !errors.Is(err, io.EOF) {
+		t.Fatal(err)
+	}
+
+	hq.unpublish("app/web:4")
+	b.shows("app/web:2", digests["2"])
+	b.kill()
+	push("5", "6")
+	time.Sleep(3 * time.Minute)
+	b.start()
+	eventually(t, "the member that was away removes the older tags", func() error {
+		return errors.Join(b.gone("app/web:2"), b.gone("app/web:3"))
+	})
+
+	for _, keep := range []string{"keep: 5", "keep: 1"} {
+		for _, s := range []*site{a, b, sites["w"]} {
+			s.kill()
+			s.settings = regexp.MustCompile(`keep: \d`).ReplaceAllString(s.settings, keep)
+			s.start()
+		}
+		if keep == "keep: 5" {
+			a.shows("app/web:1", digests["1"])
+		}
+	}
+	a.holds(1)
+	must(t, errors.Join(a.gone("app/web:1"), b.gone("app/web:5")))
+	hq.treeSays("b", "synced")
 }

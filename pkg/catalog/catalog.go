@@ -21,13 +21,14 @@
 // # Invariants
 //
 //   - The record of a ref never goes back to a lower revision. A resync may remove it if it left the scope,
-//     and pruning removes tombstones. Only a resync of an epoch that an operator accepted replaces records
-//     regardless of their revisions.
+//     pruning removes tombstones, and a partial catalog sheds what it does not need. Only a resync of an epoch
+//     that an operator accepted replaces records regardless of their revisions.
 //   - At headquarters, each revision from one up to the position's belongs to exactly one change, and the sum
 //     is a hash over all of them.
 //   - At a follower, outside of a resync, every change in scope up to the position's revision was received.
 //     Records newer than the position exist only during a resync, or after one from a parent that was behind;
-//     views leave them out until the position reaches them.
+//     views leave them out until the position reaches them. A partial catalog has the records that it needs at
+//     its position, and none of its live records is out of date.
 //   - During a resync the position's scope is "resync:" and the ID of the resync, which no parent's scope
 //     hash equals. So the next parent continues that resync or starts a new one; none continues from a partly
 //     replaced catalog.
@@ -131,14 +132,17 @@ type state struct {
 	resyncSeen *btree.BTreeG[Ref]        // refs that it has named
 	progress   *catalogv1.ResyncProgress // of the current resync; nil: not known; replaced, never modified
 	// What the groups below are served during the resync; nil: nothing; replaced, never modified.
-	served    *catalogv1.Served
-	demand    *catalogv1.Scope // for which the position's scope hash was computed; nil: not known
-	pruned    uint64           // revision up to which tombstones were dropped
-	accepted  string           // epoch that the next resync may bring in place of the current one
-	replacing bool             // the current resync brings the accepted epoch
-	restoring string           // ID of the current restore
-	conflicts *btree.BTreeG[*catalogv1.Conflict]
-	deletions *btree.BTreeG[*catalogv1.Deletion]
+	served      *catalogv1.Served
+	demand      *catalogv1.Scope   // for which the position's scope hash was computed; nil: not known
+	partial     *catalogv1.Partial // for which it was computed, too; nil: the catalog has all records in scope
+	wasComplete bool               // the group had all of demand and partial when the current resync began
+	difference  bool               // the current resync leaves that out
+	pruned      uint64             // revision up to which tombstones were dropped
+	accepted    string             // epoch that the next resync may bring in place of the current one
+	replacing   bool               // the current resync brings the accepted epoch
+	restoring   string             // ID of the current restore
+	conflicts   *btree.BTreeG[*catalogv1.Conflict]
+	deletions   *btree.BTreeG[*catalogv1.Deletion]
 
 	rollouts *btree.BTreeG[*catalogv1.Rollout] // by ID
 	policies []*catalogv1.Policy               // in their order; replaced, never modified
@@ -312,6 +316,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.archive(k.ArchiveRollout.GetRollout())
 	case *catalogv1.Change_Expire:
 		refs, err = m.expire(k.Expire, actor)
+	case *catalogv1.Change_Shed:
+		refs, err = m.shed(k.Shed)
 	case *catalogv1.Change_SetLevel:
 		m.raiseLevel(k.SetLevel.GetLevel())
 	default:

@@ -23,6 +23,9 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := validateImport(im); err != nil {
 		return nil, err
 	}
+	if err := m.validateDifference(im); err != nil {
+		return nil, err
+	}
 	if m.mayReplace(im) {
 		return m.importResync(im), nil
 	}
@@ -106,7 +109,7 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.replacing = true
 		m.position = &catalogv1.Position{}
 		m.sums.Clear()
-		m.served = nil
+		m.served, m.wasComplete = nil, false
 	}
 	m.adoptAncestors(im)
 	refs := m.applyRecords(im.Records, func(ref Ref) { m.resyncSeen.Set(ref) })
@@ -118,17 +121,13 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.noteProgress(im)
 		return refs
 	}
-	var gone []Ref
-	for p := range m.records.byRef.Scan {
-		if _, seen := m.resyncSeen.Get(p.ref()); !seen {
-			gone = append(gone, p.ref())
-		}
-	}
+	gone := m.unnamed(im)
 	for _, ref := range gone {
 		m.records.drop(ref)
 	}
 	refs = append(refs, gone...)
 	m.resync, m.resyncSeen, m.progress, m.served = "", newSeen(), nil, nil
+	m.partial, m.wasComplete, m.difference = proto.CloneOf(im.Partial), false, false
 	if m.replacing {
 		m.accepted, m.replacing, m.pruned = "", false, 0
 	}
@@ -136,6 +135,29 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	m.moveTo(proto.CloneOf(im.Position))
 	m.demand = demandOf(im)
 	return refs
+}
+
+// unnamed returns the refs that the end of a resync removes. A difference leaves the repositories alone that stay in
+// the scope, and also the tombstones that a member may still have to apply.
+func (m *Machine) unnamed(end *catalogv1.Import) (gone []Ref) {
+	now := &Snapshot{state: m.state}
+	for repo := range now.Repositories(everything) {
+		if m.difference && MatchScope(m.demand, repo) && MatchScope(end.Demand, repo) {
+			continue
+		}
+		for ref, revision := range now.Refs(repo) {
+			if _, seen := m.resyncSeen.Get(ref); seen {
+				continue
+			}
+			if m.difference && revision <= end.Position.Revision {
+				if rec, _ := m.get(ref); Tombstone(rec) {
+					continue
+				}
+			}
+			gone = append(gone, ref)
+		}
+	}
+	return gone
 }
 
 // adoptAncestors stores the ancestors, which come with the first import of an epoch.
@@ -200,11 +222,10 @@ type Relation int
 const (
 	// RelationForeign: the position is not in this catalog's history. Nothing is sent.
 	RelationForeign Relation = iota
-	// RelationAhead: the position is later than this catalog, or this catalog is incomplete during a resync.
-	// The child waits.
+	// RelationAhead: the position is later than this catalog, or this catalog is partial, or incomplete during
+	// a resync. The child waits.
 	RelationAhead
-	// RelationResync: the position is in the history, but had another scope. Everything in scope is sent
-	// again.
+	// RelationResync: the position is in the history, but had another scope, or is older than a prune. See Resync.
 	RelationResync
 	// RelationFollows: the changes after the position are sent.
 	RelationFollows
@@ -242,6 +263,9 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
 		if s.replacing || s.accepted != "" && s.accepted == end.GetPosition().GetEpoch() {
 			return
+		}
+		if end.GetDifference() || s.difference && s.resync == end.GetResync() {
+			return // it removes none
 		}
 		for rec := range s.Marked() {
 			if rec.Revision > through {

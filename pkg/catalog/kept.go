@@ -29,17 +29,29 @@ func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 
 // notKept returns the tags of a repository that are not in a set with a rule.
 func (n *Newest) notKept(repo string) map[string]bool {
-	out := map[string]bool{}
 	selects := tagfilter.For(n.rule.GetTags(), repo)
 	if selects == nil && n.keep == 0 {
-		return out
+		return map[string]bool{}
+	}
+	out, _ := n.leftOut(slices.Collect(n.snap.Repository(repo)), selects)
+	return out
+}
+
+// leftOut returns the tags that are not in the set, given all records of a repository. placed are those of them that
+// still take the place of another.
+func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool) (out map[string]bool, placed []string) {
+	out = map[string]bool{}
+	through := n.snap.position.Revision
+	if through == 0 && !n.snap.replacing { // the first records of a group: none is out of date, and the newest come first
+		through = n.snap.Reached().Revision
 	}
 	var shown, ahead []*catalogv1.Record
-	for rec := range n.snap.Releases(repo) {
+	for _, rec := range records {
 		switch {
+		case Tombstone(rec) || !IsRelease(rec.Tag):
 		case selects != nil && !selects(rec.Tag):
 			out[rec.Tag] = true
-		case n.keep == 0, rec.Revision > n.snap.position.Revision:
+		case n.keep == 0, rec.Revision > through:
 		case n.group != "" && ShownBy(rec, n.group) == "":
 			ahead = append(ahead, rec)
 		default:
@@ -51,12 +63,12 @@ func (n *Newest) notKept(repo string) map[string]bool {
 	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(ahead, out)
 	for _, rec := range ahead {
-		if oldest != nil && CompareAge(oldest, rec) < 0 {
-			out[rec.Tag] = true
+		if oldest != nil && CompareAge(oldest, rec) < 0 && !out[rec.Tag] {
+			out[rec.Tag], placed = true, append(placed, rec.Tag)
 		}
 	}
-	n.snap.dropSignatures(repo, out)
-	return out
+	dropSignatures(records, through, out)
+	return out, placed
 }
 
 // keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the

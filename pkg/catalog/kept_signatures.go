@@ -25,11 +25,9 @@ type lineage struct {
 	latest   time.Time            // the last push of an image
 }
 
-// dropSignatures adds to out the signatures in a repository whose images are not kept. out has the other tags that
-// are not kept.
-func (s *Snapshot) dropSignatures(repo string, out map[string]bool) {
-	var signatures, images []*catalogv1.Record
-	for rec := range s.Repository(repo) {
+// splitSignatures returns the live signatures among records, and the records that are no signatures.
+func splitSignatures(records []*catalogv1.Record) (signatures, images []*catalogv1.Record) {
+	for _, rec := range records {
 		switch {
 		case SignedDigest(rec.Tag) == "":
 			images = append(images, rec)
@@ -37,6 +35,13 @@ func (s *Snapshot) dropSignatures(repo string, out map[string]bool) {
 			signatures = append(signatures, rec)
 		}
 	}
+	return signatures, images
+}
+
+// dropSignatures adds to out the signatures in a repository, up to a revision, whose images are not kept. out has the
+// other tags that are not kept.
+func dropSignatures(records []*catalogv1.Record, through uint64, out map[string]bool) {
+	signatures, images := splitSignatures(records)
 	if len(signatures) == 0 {
 		return
 	}
@@ -67,7 +72,7 @@ func (s *Snapshot) dropSignatures(repo string, out map[string]bool) {
 		for _, rec := range list {
 			// The tag of an earlier image may be about to get it again.
 			early := !pushedAt(rec).Before(passed) && pushedAt(rec).After(l.known[digest])
-			if l.needed[digest] || rec.Revision > s.position.Revision || !l.tagged[digest] && (early || l.opaque) {
+			if l.needed[digest] || rec.Revision > through || !l.tagged[digest] && (early || l.opaque) {
 				keep(rec)
 			}
 		}

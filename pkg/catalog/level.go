@@ -26,6 +26,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
 //   - 5: records have a lifecycle: see lifecycle.go. The reason for too many failed groups has other words.
 //     Links have budgets, and deadlines wait for them: see budget.go. Records can be urgent: see urgent.go.
+//     A resync can be a difference, and a catalog can be partial: see resync.go and partial.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 5

@@ -1,15 +1,12 @@
 package catalog
 
 import (
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A group whose scope changed receives everything in the new one. Over a slow link this takes long,
-// therefore:
+// A group whose scope changed receives what it lacks of the new one. Over a slow link this takes long, therefore:
 //
 //   - the newest changes are sent first, then the older records, newest first. What was received is a range
 //     of revisions that grows at both ends;
@@ -17,18 +14,23 @@ import (
 //     there;
 //   - the groups below are served from the group's previous scope, which the newest changes keep up to date.
 //
-// Only the group's leader reads what the machine stores for this: no record and no result of a command
-// depends on it. So members that run the first release, which doesn't have it, have the same catalog.
+// Only the group's leader reads the progress and what is served: no record and no result of a command depends on
+// them. So members that run the first release, which has neither, have the same catalog.
+
+// readAtOnce bounds the records that are read for one part of a resync. New changes need not wait for all of them.
+const readAtOnce = 50_000
 
 // Resync is a resync as its sender sees it.
 type Resync struct {
 	// ID of the resync.
 	ID string
-	// at is the position up to which every change after since was sent.
-	at    *catalogv1.Position
-	since uint64
+	// at is the position up to which every change after from was sent. The child has all that it needs between
+	// since and there.
+	at          *catalogv1.Position
+	from, since uint64
 	// pruned is the revision up to which tombstones were missing in what was sent.
 	pruned uint64
+	lack   *lack
 }
 
 // ResyncPart is one message of a resync.
@@ -42,25 +44,53 @@ type ResyncPart struct {
 	Newest bool
 	// End of the resync.
 	End bool
+	// Difference: the resync leaves out what the child holds.
+	Difference bool
 }
 
-// Resync starts a resync of this view for a child at a position.
+// Resync starts a resync of this whole view for a child at a position.
 func (v View) Resync(id string, child *catalogv1.Position) *Resync {
+	return v.ResyncFor(id, child, Child{})
+}
+
+// ResyncFor starts a resync of this view that sends a child at a position as little as possible.
+func (v View) ResyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 	r := &Resync{ID: id, at: &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
 		pruned: v.snap.pruned}
-	if v.snap.relationTo(child) == RelationFollows {
-		// Records before the child's position are sent last.
-		r.at.Revision, r.at.Sum, r.since = child.GetRevision(), child.GetSum(), child.GetRevision()
+	follows, h := v.snap.relationTo(at) == RelationFollows, c.Holding
+	difference := follows && v.exact && h.GetDemand() != nil && v.snap.pruned <= h.Revision && h.Revision <= at.GetRevision()
+	// To name what a child has and needs may take fewer records than the changes since its position.
+	few := v.partial != nil && c.Refs != nil
+	switch {
+	case difference && !(few && v.snap.position.Revision-h.Revision > uint64(2*c.Refs.len()+shortBacklog)):
+		r.at.Revision, r.at.Sum = h.Revision, h.Sum
+	case few:
+		r.at, c.Holding = v.Position(), nil
+	case follows:
+		r.at.Revision, r.at.Sum = at.GetRevision(), at.GetSum()
+		fallthrough
+	default:
+		c.Holding = nil
 	}
+	r.from, r.since = r.at.Revision, r.at.Revision
+	r.lack = newLack(v, c, r.since, v.snap.position.Revision)
 	return r
 }
 
 // Resume returns the resync that a child has received in part; nil if this view can't continue it.
-func (v View) Resume(p *catalogv1.ResyncProgress) *Resync {
-	r := &Resync{ID: p.GetId(), at: p.GetPosition(), since: p.GetSince(), pruned: p.GetPruned()}
-	if r.ID == "" || r.since > r.at.GetRevision() || !r.Continues(v) {
+func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.ResumeFor(p, Child{}) }
+
+// ResumeFor is Resume for a child that says what it has.
+func (v View) ResumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
+	r := &Resync{ID: p.GetId(), at: p.GetPosition(), from: p.GetPosition().GetRevision(), since: p.GetSince(),
+		pruned: p.GetPruned()}
+	if r.ID == "" || r.since > r.from || !r.Continues(v) {
 		return nil
 	}
+	if !p.GetDifference() || c.Holding.GetDemand() == nil {
+		c.Holding = nil
+	}
+	r.lack = newLack(v, c, r.since, r.from)
 	return r
 }
 
@@ -74,37 +104,66 @@ func (r *Resync) Continues(v View) bool {
 // Next returns the next part. fits reports for one record after another whether it fits into the part; the
 // first always does.
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
-	var records []*catalogv1.Record
-	at := v.Position()
-	for rec := range v.Since(r.at.GetRevision()) {
-		if !fits(rec) && len(records) > 0 {
-			last := records[len(records)-1]
-			at = &catalogv1.Position{Epoch: at.Epoch, Revision: last.Revision, Sum: last.Sum, Scope: at.Scope}
-			break
-		}
-		records = append(records, rec)
-	}
+	records, at := v.Fill(r.at.GetRevision(), fits)
 	r.at, r.pruned = at, v.snap.pruned
-	newest := len(records) > 0
-	if !newest {
-		since := uint64(0)
-		for rec := range v.until(r.since) {
-			if !fits(rec) && len(records) > 0 {
-				since = records[len(records)-1].Revision - 1
-				break
-			}
-			records = append(records, rec)
-		}
-		slices.Reverse(records)
-		r.since = since
+	newest, current := len(records) > 0, at.Revision == v.snap.position.Revision
+	known := r.lack.read(v, r.from)
+	if known && !newest {
+		records = r.lack.take(v, fits)
 	}
-	end := r.since == 0 && at.Revision == v.snap.position.Revision
-	return ResyncPart{Records: records, Position: at, Since: r.since, Newest: newest, End: end}
+	// What a partial catalog needs is known for this snapshot only, so the progress counts once the child is there.
+	switch {
+	case known && (current || v.partial == nil):
+		r.since = r.lack.newest()
+	case v.partial != nil:
+		r.since = r.from
+	}
+	return ResyncPart{Records: records, Position: at, Since: r.since, Newest: newest, End: r.since == 0 && current,
+		Difference: r.lack.Holding != nil}
+}
+
+// validateDifference checks an import that depends on what the group holds.
+func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
+	switch {
+	case !im.Difference && im.Partial == nil:
+		return nil
+	case im.Resync == "" || m.level < LifecycleLevel:
+		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", LifecycleLevel)
+	case im.Difference && (!m.holds() || m.mayReplace(im) && im.Position.Epoch != m.position.Epoch):
+		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
+	case im.Position.Scope != partialHash(scopeHash("", im.Demand), im.Partial):
+		return refuse(ErrInvalid, "the hash of the scope is not that of the demand")
+	}
+	return validatePartial(im.Partial)
+}
+
+// holds reports whether the group has all of its demand up to its position. A resync removes nothing before its end,
+// so that stays true during one, and during another that replaces it.
+func (s *state) holds() bool { return s.wasComplete || s.complete() }
+
+// Holding returns what the group has received completely; nil if it can't apply a difference.
+func (s *Snapshot) Holding() *catalogv1.Holding {
+	switch {
+	case s.groupLevel < LifecycleLevel:
+		return nil
+	case !s.holds():
+		return &catalogv1.Holding{}
+	}
+	return &catalogv1.Holding{Revision: s.position.Revision, Sum: s.position.Sum, Demand: s.demand, Partial: s.partial}
+}
+
+// Holding returns what a child has that has received this view up to a position.
+func (v View) Holding(at *catalogv1.Position) *catalogv1.Holding {
+	if !v.exact {
+		return &catalogv1.Holding{}
+	}
+	return &catalogv1.Holding{Revision: at.GetRevision(), Sum: at.GetSum(), Demand: v.scope, Partial: v.partial}
 }
 
 // beginResync stores what was complete before the first import of a resync changes it.
 func (m *Machine) beginResync(im *catalogv1.Import) {
-	if m.resync == "" && m.complete() {
+	m.wasComplete, m.difference = m.level >= LifecycleLevel && m.holds(), im.Difference
+	if m.resync == "" && m.complete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 	// A new resync replaces an unfinished one. What the old one named says nothing about this parent. Records
@@ -130,7 +189,7 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 	if im.Since != nil {
 		m.progress = &catalogv1.ResyncProgress{
 			Id: im.Resync, Position: proto.CloneOf(im.Position), Since: *im.Since, Demand: demandOf(im),
-			Pruned: im.Pruned,
+			Pruned: im.Pruned, Difference: m.difference,
 		}
 	}
 	s := m.served
@@ -181,7 +240,7 @@ func (s *Snapshot) Served() *Snapshot {
 func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	s = s.Served()
 	switch {
-	case s.resync != "":
+	case s.resync != "", s.lacksKept():
 		return &catalogv1.Scope{}
 	case s.position.Scope == "", !s.complete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
 		return nil
@@ -191,6 +250,13 @@ func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 
 // restoreResync restores the state of a resync from a snapshot.
 func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
+	if err := validatePartial(h.Partial); err != nil {
+		return corrupt("%v", err)
+	}
+	if h.Resync == "" && h.WasComplete || h.Difference && !h.WasComplete || h.Founded && h.Partial != nil {
+		return corrupt("its header is inconsistent")
+	}
+	m.partial, m.wasComplete, m.difference = h.Partial, h.WasComplete, h.Difference
 	if h.Progress == nil && h.Served == nil {
 		return nil
 	}

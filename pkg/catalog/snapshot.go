@@ -118,7 +118,7 @@ func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 // relationTo returns the relation of a child's position, without comparing scopes.
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
-	case s.position.Epoch == "" || s.resync != "":
+	case s.position.Epoch == "" || s.resync != "" || s.partial != nil:
 		return RelationAhead // this catalog is incomplete, so it can neither be sent nor be called foreign
 	case child.GetEpoch() == "":
 		return RelationFollows

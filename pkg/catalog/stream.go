@@ -56,6 +56,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Level: s.groupLevel, Progress: s.progress, Served: s.served,
 		Access: s.access, Tokens: s.tokens, Plans: s.plans, Archived: lastArchived(s.archived, maxArchiveSaved),
 		Released: s.released, Undone: s.undone, RateOverride: s.rateOverride,
+		Partial: s.partial, WasComplete: s.wasComplete, Difference: s.difference,
 	}
 	if s.groupLevel > 0 {
 		header.Format = leveledFormat

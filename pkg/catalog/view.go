@@ -21,6 +21,9 @@ type View struct {
 	rule *catalogv1.KeepRule // see Newest.Under
 	// group whose subtree is named in releases, and no other; empty: all groups are named.
 	group string
+	// exact means that the snapshot has all records of scope.
+	exact   bool
+	partial *catalogv1.Partial // see Partial
 }
 
 // View returns the view for a scope, such as a child group's demand.
@@ -46,7 +49,7 @@ func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
 // complete reports whether the group has everything that it demands. It has less if its parent had less and
 // ran the first release; then only the hash says what it has.
 func (s *state) complete() bool {
-	return s.demand != nil && s.position.Scope == scopeHash("", s.demand)
+	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
 }
 
 // Offer returns the view for a [Snapshot.Part], which is what a child receives. Its hash depends on the part
@@ -55,14 +58,16 @@ func (s *Snapshot) Offer(part *catalogv1.Scope) View {
 	if s.position.Scope != "" && !s.complete() {
 		return s.View(part)
 	}
-	return s.view(Union(part), scopeHash("", part))
+	v := s.view(Union(part), scopeHash("", part))
+	v.exact = true
+	return v
 }
 
 // Demand returns the demand of the view in canonical form.
 func (v View) Demand() *catalogv1.Scope { return v.scope }
 
 // Newest limits the view to the newest tags of each repository, see [Snapshot.Newest]; 0: all. It describes
-// what a group's own registries have, never what a group receives.
+// what a group's own registries have. For what a group receives, see Partial.
 func (v View) Newest(keep uint32) View {
 	v.keep, v.rule = keep, nil
 	return v
@@ -106,27 +111,16 @@ func (v View) Match(rec *catalogv1.Record) bool {
 func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		for p := range since(v.snap.records.byRevision, revision) {
-			if p.revision() > v.snap.position.Revision || !v.offer(p, yield) {
+			if p.revision() > v.snap.position.Revision {
+				return
+			}
+			if !v.all && !MatchScope(v.scope, p.ref().Repository) { // without unpacking it
+				continue
+			}
+			if rec := v.snap.records.open(p); v.Match(rec) && !yield(Within(rec, v.group)) {
 				return
 			}
 		}
-	}
-}
-
-// offer yields a record if it is in the view, and reports whether to go on. It unpacks only those in scope.
-func (v View) offer(p packed, yield func(*catalogv1.Record) bool) bool {
-	if !v.all && !MatchScope(v.scope, p.ref().Repository) {
-		return true
-	}
-	rec := v.snap.records.open(p)
-	return !v.Match(rec) || yield(Within(rec, v.group))
-}
-
-// until yields the records of the view up to the given revision, newest first.
-func (v View) until(revision uint64) iter.Seq[*catalogv1.Record] {
-	return func(yield func(*catalogv1.Record) bool) {
-		revision := min(revision, v.snap.position.Revision)
-		v.snap.records.byRevision.Descend(packed(head(Ref{}, revision+1, 0)), func(p packed) bool { return v.offer(p, yield) })
 	}
 }
 
@@ -134,10 +128,14 @@ func (v View) until(revision uint64) iter.Seq[*catalogv1.Record] {
 // that revision reaches with them; if there are no more, that of the view. A group that continues from such a
 // position misses nothing, since a ref that changed in between has a higher revision and is still to come.
 func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reached *catalogv1.Position) {
-	limit = max(limit, 1)
+	return v.Fill(after, func(*catalogv1.Record) bool { limit--; return limit >= 0 })
+}
+
+// Fill is Batch for the records that fit. fits is called for one after another, and the first always fits.
+func (v View) Fill(after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	for rec := range v.Since(after) {
-		if len(records) == limit {
-			last := records[limit-1]
+		if !fits(rec) && len(records) > 0 {
+			last := records[len(records)-1]
 			return records, &catalogv1.Position{Epoch: v.snap.position.Epoch, Revision: last.Revision,
 				Sum: last.Sum, Scope: v.hash}
 		}
@@ -149,7 +147,7 @@ func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reach
 // Relation returns how a child that demands this view must be served, given its committed position.
 func (v View) Relation(child *catalogv1.Position) Relation {
 	r := v.snap.relationTo(child)
-	if r == RelationFollows && child.GetEpoch() != "" &&
+	if r == RelationFollows && (child.GetEpoch() != "" || v.partial != nil) &&
 		(child.GetScope() != v.hash || child.GetRevision() < v.snap.pruned) {
 		return RelationResync // the scope was another, or a tombstone that the child has not seen may be pruned
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -48,6 +47,7 @@ func (a *attachClient) run() {
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
 	a.patience = cfg.Timeouts.Call
+	a.awaitLevel()
 	for first := 0; ctx.Err() == nil; {
 		tr := a.attachToAny(ctx, cfg.Parents, first, false)
 		if first = tr.next; tr.attached {
@@ -222,7 +222,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	a.welcomed(welcome, addr, fallback)
 	wg.Go(func() { routes.run(h.ctx) })
 	wg.Go(func() { h.watch(n.cfg.Timeouts.Silence) })
-	wg.Go(func() { a.watchDemand(h, hello.GetDemand()) })
+	wg.Go(func() { a.watchDemand(h, hello) })
 	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
 	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
@@ -237,7 +237,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	} else {
 		wg.Go(func() { a.watchForNextRoot(h, routes, welcome.GetSite()) })
 	}
-	return true, "", why(a.receive(h, stream, welcome, routes, hello.GetDemand()))
+	return true, "", why(a.receive(h, stream, welcome, routes, hello))
 }
 
 // greet opens a stream, and returns it with the answer to a hello.
@@ -260,12 +260,17 @@ func greet(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hel
 func (a *attachClient) hello() *treev1.Hello {
 	n := a.l.n
 	snap := n.Catalog()
-	return &treev1.Hello{
+	hello := &treev1.Hello{
 		Group: n.cfg.Group, Site: n.cfg.Site, Version: n.cfg.Version, Labels: snap.Settings().GetLabels(),
 		Position: snap.Reached(), Demand: n.demand(),
 		Accepted: snap.Accepted(), Progress: snap.Progress(),
 		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(), Rests: true,
+		Holding: snap.Holding(), Partial: n.wantedPartial(snap),
 	}
+	if hello.Partial != nil && mayBeFarBehind(snap) {
+		hello.Refs = snap.RefHashes()
+	}
+	return hello
 }
 
 func (a *attachClient) checkWelcome(stream attachClientStream, w *treev1.Welcome) error {
@@ -361,12 +366,13 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 
 // watchDemand ends the stream when the demand of this group and those below it has changed for some time. The
 // next stream asks for the new one.
-func (a *attachClient) watchDemand(h *liveStream, asked *catalogv1.Scope) {
+func (a *attachClient) watchDemand(h *liveStream, asked *treev1.Hello) {
 	n := a.l.n
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	for {
-		if now := n.demand(); !proto.Equal(now, asked) {
+		if now, partial := n.demand(), n.wantedPartial(n.Catalog()); !proto.Equal(now, asked.GetDemand()) ||
+			!proto.Equal(partial, asked.GetPartial()) {
 			if !pause(h.ctx, n.cfg.Timeouts.Demand) {
 				return
 			}

@@ -21,8 +21,8 @@ import (
 // receive processes the parent's messages. Each is committed before the next is read, so flow control bounds
 // what is in flight.
 func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, routes *parentRoutes,
-	demand *catalogv1.Scope) error {
-	ancestors := w.GetAncestors()
+	hello *treev1.Hello) error {
+	ancestors, demand := w.GetAncestors(), hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
 	var rest restingReceiver
 	for {
@@ -43,7 +43,11 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 				demand = d
 			}
 			h.busy.Store(true)
-			err := a.importRecords(h.ctx, k.Records, ancestors, demand)
+			im := importOf(k.Records, ancestors, demand)
+			if k.Records.GetPartial() {
+				im.Partial = hello.GetPartial()
+			}
+			err := a.importRecords(h.ctx, k.Records, im)
 			h.busy.Store(false)
 			if err != nil {
 				return err
@@ -127,8 +131,7 @@ func (a *attachClient) noteFreezes(ctx context.Context, parent string, told []*c
 
 // importRecords commits one message of records. Manifests are stored first, so that they are available when a
 // record appears.
-func (a *attachClient) importRecords(ctx context.Context, r *treev1.Records, ancestors []*catalogv1.Ancestor,
-	demand *catalogv1.Scope) error {
+func (a *attachClient) importRecords(ctx context.Context, r *treev1.Records, im *catalogv1.Import) error {
 	n := a.l.n
 	if len(r.GetRecords()) > maxRecvRecords || len(r.GetManifests()) > maxManifests {
 		return message.Errorf("%d records and %d manifests in one message", len(r.GetRecords()),
@@ -142,7 +145,6 @@ func (a *attachClient) importRecords(ctx context.Context, r *treev1.Records, anc
 			n.log.Warn("storing manifests that came with records", "error", err) // they are fetched when needed
 		}
 	}
-	im := importOf(r, ancestors, demand)
 	if im.End {
 		if err := a.keepTombstones(ctx, im); err != nil {
 			return err
@@ -177,7 +179,7 @@ func (a *attachClient) commit(ctx context.Context, im *catalogv1.Import) error {
 func importOf(r *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalogv1.Scope) *catalogv1.Import {
 	return &catalogv1.Import{
 		Records: r.GetRecords(), Position: r.GetPosition(), Ancestors: ancestors, Demand: demand,
-		Resync: r.GetResync(), End: r.GetEnd(), Pruned: r.GetPruned(), Since: r.Since,
+		Resync: r.GetResync(), End: r.GetEnd(), Pruned: r.GetPruned(), Since: r.Since, Difference: r.GetDifference(),
 	}
 }
 

@@ -122,7 +122,7 @@ func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
 	if err := catalog.ValidateScope(h.GetDemand()); err != nil {
 		return message.Errorf("demand of %s: %v", h.GetGroup(), err)
 	}
-	if err := checkProgress(h.GetProgress()); err != nil {
+	if err := checkHeld(h); err != nil {
 		return err
 	}
 	return l.n.authorizeChild(ctx, h.GetGroup(), h.GetSite())

@@ -36,18 +36,16 @@ const (
 // childSender sends a child the records that it lacks. It reads snapshots and only ever waits for its own
 // stream, so a slow child delays no other.
 type childSender struct {
-	l      *leadership
-	stream attachServerStream
-	group  string              // the child
-	asked  *catalogv1.Scope    // demand of the child
-	demand *catalogv1.Scope    // the part of it that headquarters grants
-	at     *catalogv1.Position // the child's position once it has received everything sent
-	offer  offer
+	l       *leadership
+	stream  attachServerStream
+	group   string             // the child
+	asked   *catalogv1.Scope   // demand of the child
+	demand  *catalogv1.Scope   // the part of it that headquarters grants
+	partial *catalogv1.Partial // that it asks for; nil: all records
+	feed    catalog.Feed
+	offer   offer
 	// accepted is the epoch that an operator accepted in place of the child's.
 	accepted string
-	// progress of the child's unfinished resync, until it is known whether it can continue here; nil: none.
-	progress *catalogv1.ResyncProgress
-	current  *catalog.Resync // in progress; nil: none
 	epoch    string
 	foreign  bool
 	parents  *treev1.Parents
@@ -69,14 +67,15 @@ func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hell
 	asked := catalog.Union(hello.GetDemand())
 	s := &childSender{
 		l: l, stream: stream, group: hello.GetGroup(), asked: asked,
-		demand:   catalog.Union(l.n.Catalog().Cut(hello.GetGroup(), asked)),
-		at:       hello.GetPosition(),
-		accepted: hello.GetAccepted(), progress: resyncOf(hello),
+		demand: catalog.Union(l.n.Catalog().Cut(hello.GetGroup(), asked)),
+		feed: catalog.Feed{At: hello.GetPosition(), Progress: resyncOf(hello),
+			Child: catalog.Child{Holding: hello.GetHolding(), Refs: hello.GetRefs()}},
+		accepted: hello.GetAccepted(), partial: hello.GetPartial(),
 		rests: hello.GetRests(), rest: restingSender{timeouts: &l.n.cfg.Timeouts}, src: src,
 	}
 	s.offer = offer{demand: s.demand, announced: s.asked}
-	if s.progress != nil {
-		s.offer.demand = catalog.Union(s.progress.Demand)
+	if p := s.feed.Progress; p != nil {
+		s.offer.demand = catalog.Union(p.Demand)
 	}
 	return s
 }
@@ -139,12 +138,12 @@ func (s *childSender) run(ctx context.Context) error {
 func (s *childSender) welcome() error {
 	n := s.l.n
 	snap := n.Catalog().Served()
-	v := s.offer.view(snap).For(s.group)
+	v := s.offer.view(snap).For(s.group).Partial(s.partial)
 	s.epoch = snap.Position().GetEpoch()
 	s.foreign = s.relation(v) == catalog.RelationForeign
 	s.parents = s.l.parentMembers()
 	if s.foreign {
-		n.log.Warn("a group holds a foreign epoch", "epoch", s.at.GetEpoch(), "revision", s.at.GetRevision())
+		n.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
 	}
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: &treev1.Welcome{
 		Group: n.cfg.Group, Site: n.cfg.Site, Position: v.Position(), Ancestors: snap.Ancestors(),
@@ -155,7 +154,7 @@ func (s *childSender) welcome() error {
 // relation returns how the child must be served. A child that accepted this group's epoch gets the whole
 // catalog, whatever it has.
 func (s *childSender) relation(v catalog.View) catalog.Relation {
-	r := v.Relation(s.at)
+	r := v.Relation(s.feed.At)
 	if r == catalog.RelationForeign && s.accepted != "" && s.accepted == v.Position().GetEpoch() {
 		return catalog.RelationResync
 	}
@@ -176,7 +175,7 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	if snap.Position().GetEpoch() != s.epoch {
 		return false, fmt.Errorf("%w: the epoch changed", errAgain)
 	}
-	v := s.offer.view(snap).For(s.group)
+	v := s.offer.view(snap).For(s.group).Partial(s.partial)
 	relation := s.relation(v)
 	if (relation == catalog.RelationForeign) != s.foreign {
 		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAgain)
@@ -188,15 +187,22 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}
-	records, reached := nextRecords(v, s.at.GetRevision(), messageBudget(s.share))
-	if len(records) == 0 && (!whole || proto.Equal(reached, s.at)) {
+	share := s.share
+	if v.IsPartial() {
+		share = 1 // its changes can't be split
+	}
+	records, reached, ok := s.feed.Changes(v, messageBudget(share))
+	if !ok {
+		return true, s.resync(v)
+	}
+	if len(records) == 0 && (!whole || proto.Equal(reached, s.feed.At)) {
 		return false, nil
 	}
 	if err := s.send(&treev1.Records{Records: records, Manifests: s.manifests(records),
 		Position: reached}); err != nil {
 		return false, err
 	}
-	s.at = reached
+	s.feed.Sent(v, reached)
 	return true, nil
 }
 
@@ -222,23 +228,6 @@ func (s *childSender) send(r *treev1.Records) error {
 		s.share = min(s.share*2, firstShare)
 	}
 	return err
-}
-
-// nextRecords returns the records of a view after a revision that fit into one message, and the position
-// after them.
-func nextRecords(v catalog.View, after uint64, more func(*catalogv1.Record) bool) (
-	records []*catalogv1.Record, reached *catalogv1.Position,
-) {
-	reached = v.Position()
-	for rec := range v.Since(after) {
-		if !more(rec) {
-			end := records[len(records)-1]
-			return records, &catalogv1.Position{Epoch: reached.Epoch, Revision: end.Revision, Sum: end.Sum,
-				Scope: reached.Scope}
-		}
-		records = append(records, rec)
-	}
-	return records, reached
 }
 
 // manifests returns the available manifests below records, without those that this stream has sent already.
@@ -315,40 +304,30 @@ func sameFreezes(a, b []*catalogv1.Freeze) bool {
 	return slices.EqualFunc(a, b, func(x, y *catalogv1.Freeze) bool { return proto.Equal(x, y) })
 }
 
-// resync sends the next part of a resync: first the newest changes, with manifests, then the older records,
-// most of whose content the child already has.
+// resync sends the next part of a resync: first the newest changes, then the older records. Those come without
+// manifests if the child probably has most of their content.
 func (s *childSender) resync(v catalog.View) error {
-	if s.progress != nil {
-		s.current, s.progress = v.Resume(s.progress), nil
-	}
-	if s.current == nil || !s.current.Continues(v) {
-		if s.current = nil; s.offer.demand != s.demand {
+	if !s.feed.Resume(v) {
+		if s.offer.demand != s.demand {
 			s.offer.set(s.demand)
 			return nil
 		}
-		s.current = v.Resync(randomID(), s.at)
+		s.feed.Begin(v, randomID())
 		s.l.n.metrics.resyncs.Inc()
 	}
-	part := s.current.Next(v, messageBudget(s.share))
+	id, part := s.feed.Next(v, messageBudget(s.share))
 	r := &treev1.Records{
-		Records: part.Records, Position: part.Position,
-		Resync: s.current.ID, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
+		Records: part.Records, Position: part.Position, Resync: id, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
+		Difference: part.Difference, Partial: v.IsPartial(),
 	}
-	if part.Newest {
+	if part.Newest || part.Difference || r.Partial {
 		r.Manifests = s.manifests(part.Records)
 	}
-	if err := s.send(r); err != nil {
-		return err
-	}
-	s.at = part.Position
+	err := s.send(r)
 	if part.End {
-		s.current = nil
 		s.offer.set(s.demand)
-		return nil
 	}
-	s.at = proto.CloneOf(s.at)
-	s.at.Scope = catalog.ResyncScope(s.current.ID)
-	return nil
+	return err
 }
 
 // messageBudget returns a function that reports for one record after another whether it fits into the same

@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -45,7 +47,18 @@ func resyncOf(h *treev1.Hello) *catalogv1.ResyncProgress {
 	return nil
 }
 
-func checkProgress(p *catalogv1.ResyncProgress) error {
+// checkHeld checks what a child says about its catalog.
+func checkHeld(h *treev1.Hello) error {
+	held := h.GetHolding()
+	if err := cmp.Or(catalog.ValidateScope(held.GetDemand()), catalog.ValidatePartial(held.GetPartial()),
+		catalog.ValidatePartial(h.GetPartial())); err != nil {
+		return message.Errorf("the catalog of %s: %v", h.GetGroup(), err)
+	}
+	if p := h.GetPartial(); len(held.GetSum()) > 64 || len(h.GetRefs()) > catalog.MaxRefHashes ||
+		p != nil && (p.Group != h.GetGroup() || held == nil) {
+		return message.Errorf("malformed description of the catalog of %s", h.GetGroup())
+	}
+	p := h.GetProgress()
 	at := p.GetPosition()
 	if !message.ValidText(p.GetId(), at.GetEpoch(), at.GetScope()) || len(at.GetSum()) > 64 {
 		return message.Errorf("malformed progress of a resync")

@@ -73,11 +73,11 @@ func TestResync_Resumes(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
-	gd[0].cfg.Settings = subscribe("base/**")
+	gd[0].cfg.Settings = subscribe("more/**")
 	f.start("hq-a", "gd-a")
 	root(t, hq).publish("more/x", "v1", "x")
 	fill(t, hq[0], 1600)
-	until(t, "the province has all", func() bool { return gd[0].node.Catalog().Len() == 1600 })
+	until(t, "the province has all", func() bool { return gd[0].position().GetRevision() == 1601 })
 	gd[0].kill()
 
 	gd[0].cfg.Settings = subscribe("base/**", "more/**")
@@ -145,5 +145,41 @@ func TestResync_ComesOnce(t *testing.T) {
 	until(t, "it follows", func() bool { return sz[0].shows("b/x", "v1", "bx2") })
 	if n := gd[0].counter("fanout_tree_resyncs_sent_total"); n != 1 {
 		t.Errorf("the city was sent everything %v times", n)
+	}
+}
+
+// TestResync_SendsTheDifference: a city's subscription changes that of its province, and neither gets a record twice. A
+// province that keeps few tags gets the others when its first city attaches.
+func TestResync_SendsTheDifference(t *testing.T) {
+	t.Parallel()
+	f := newFabric(t)
+	hq := f.group("hq", []string{"hq-a"})
+	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
+	sz := f.group("hq/gd/sz", []string{"sz-a"}, "gd-a")
+	gd[0].cfg.Settings, sz[0].cfg.Settings = subscribe("base/**"), subscribe("base/**")
+	gd[0].cfg.Settings.Subscribe.Keep = 1
+	f.start("hq-a")
+	root(t, hq).publish("more/x", "v1", "x")
+	fill(t, hq[0], 100)
+	reaches := func(s *site, records int, sent float64) {
+		t.Helper()
+		until(t, fmt.Sprint(s.cfg.Site, " and the province have ", records), func() bool {
+			snap := s.node.Catalog()
+			return snap.Len() == records && snap.Resyncing() == "" && gd[0].node.Catalog().Len() == records
+		})
+		const name = "fanout_tree_records_sent_total"
+		if n := hq[0].counter(name) + gd[0].counter(name); n != sent {
+			t.Errorf("%v records were sent until %s had %d, want %v", n, s.cfg.Site, records, sent)
+		}
+	}
+	gd[0].start()
+	reaches(gd[0], 1, 1)
+	sz[0].start()
+	reaches(sz[0], 100, 200)
+	for i, patterns := range [][]string{{"base/**", "more/**"}, {"base/**"}} {
+		sz[0].kill()
+		sz[0].cfg.Settings = subscribe(patterns...)
+		sz[0].start()
+		reaches(sz[0], 101-i, 202)
 	}
 }

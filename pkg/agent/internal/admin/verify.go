@@ -203,7 +203,7 @@ func (p *Parts) compareViews(
 			}
 			scope = g.GetDemand()
 		}
-		if audit.ViewDigest(snap, theirs.GetGroup(), scope, req.GetWithin()) == theirs.GetView() {
+		if audit.ViewDigest(snap, theirs.GetGroup(), scope, theirs.GetPartial(), req.GetWithin()) == theirs.GetView() {
 			return nil, nil
 		}
 		if time.Since(begin) > viewsEqualTimeout {

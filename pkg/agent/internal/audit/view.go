@@ -41,11 +41,15 @@ func WholeCatalog() *catalogv1.Scope {
 }
 
 // ViewDigest returns a digest of the records that a group may see. Two catalogs with the same records have
-// the same digest.
-func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, within []*catalogv1.Scope) string {
+// the same digest. If the group has a partial catalog, only the records that it keeps count.
+func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial,
+	within []*catalogv1.Scope) string {
 	var t catalog.Tally
+	kept := snap.KeptUnder(partial)
 	for rec := range viewed(snap, scope, within) {
-		t.AddRecord(catalog.Within(rec, group))
+		if kept.Has(catalog.RefOf(rec)) {
+			t.AddRecord(catalog.Within(rec, group))
+		}
 	}
 	return t.Digest()
 }
@@ -55,6 +59,7 @@ func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
 	snap := x.Desired.Catalog()
 	return &adminv1.ViewResponse{
 		Site: x.Config.Site, Group: x.Config.Group, Epoch: snap.Position().GetEpoch(), Revision: snap.Position().GetRevision(),
-		View: ViewDigest(snap, x.Config.Group, WholeCatalog(), within), Scope: snap.Demand(),
+		View: ViewDigest(snap, x.Config.Group, WholeCatalog(), snap.Partial(), within), Scope: snap.Demand(),
+		Partial: snap.Partial(),
 	}
 }

@@ -67,6 +67,8 @@ func (c *Collector) Run(ctx context.Context) {
 	defer parts.Wait()
 	if c.Config.Headquarters() {
 		parts.Go(func() { c.watch(ctx) })
+	} else {
+		parts.Go(func() { c.keepPartial(ctx) })
 	}
 	// The first round comes soon, since an agent may be restarted more often than the rounds are.
 	for wait := c.Config.Sweep.Interval; work.Sleep(ctx, wait); {

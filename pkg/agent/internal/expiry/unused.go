@@ -19,7 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A question names expired records by their revisions. A root removes from it what its own registry has, then what
+// A question names records by their revisions: expired ones, or those that a partial catalog does not need.
+// A root removes from it what its own registry has, then what
 // each member has, and then what each child has. So it asks nobody about an image that it has found already.
 //
 // No site gets an expired image, so a root remembers who lacks which. A record thus leaves although the sites are
@@ -91,6 +92,9 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64) bool {
 	}
 	if c.Comparing() {
 		return true
+	}
+	if !catalog.Optional(rec) && (revision > c.Refs.Reached() || c.Refs.Pending(catalog.RefOf(rec)) != nil) {
+		return true // it may be on its way
 	}
 	st, err := c.Refs.Stored(catalog.RefOf(rec))
 	return err != nil || st.Shows()

@@ -12,6 +12,8 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -162,6 +164,11 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[s
 	if why := o.whyNotInCatalog(ref); why != "" {
 		return status.Errorf(codes.NotFound, "%s is not in the catalog: %s", ref, why)
 	}
+	if why := o.whyNotHeld(ref); why != "" {
+		return status.Errorf(codes.NotFound, "%s is not in the catalog of %s: %s, and the group holds no records of "+
+			"other tags; ask an agent of %s whether it exists%s", ref, o.Config.Group, why,
+			grouppath.Parent(o.Config.Group), o.Nearby(ref)+o.WhyIncomplete())
+	}
 	for _, site := range slices.Sorted(maps.Keys(shown)) {
 		if shown[site].Shown != "" {
 			return status.Errorf(codes.NotFound, "%s is not in the catalog: the registry of %s has it, but it is not published yet; "+
@@ -184,6 +191,23 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[s
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))
 	}
 	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
+}
+
+// whyNotHeld returns why the group's partial catalog may lack a ref that exists; empty if it would have its record.
+func (o *Overview) whyNotHeld(ref catalog.Ref) string {
+	snap := o.Node.Catalog()
+	switch p := snap.Partial(); {
+	case p == nil || !catalog.MatchScope(snap.Demand(), ref.Repository):
+	case !o.Desired.SelectedAt(o.Config.Group, ref):
+		return "subscribe.tags does not select it"
+	case catalog.SignedDigest(ref.Tag) != "":
+		return "only the signatures of the images that it keeps are delivered"
+	case p.GetKeep() > 0:
+		for range snap.Refs(ref.Repository) { // it has some of each repository that exists
+			return "subscribe.keep limits it to the newest " + phrase.Count(p.GetKeep(), "image") + " of each repository"
+		}
+	}
+	return ""
 }
 
 // Swapped explains that a site and a ref were given in the wrong order, or returns nil.

@@ -6139,7 +6139,9 @@ type ViewResponse struct {
 	// view is a digest of all refs, their targets and their referrers.
 	View string `protobuf:"bytes,5,opt,name=view,proto3" json:"view,omitempty"`
 	// scope of the group. Absent at headquarters, which has everything.
-	Scope         *v1.Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
+	Scope *v1.Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
+	// partial is set if the group has a partial catalog. Then view covers only the tags that the group keeps.
+	Partial       *v1.Partial `protobuf:"bytes,7,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6212,6 +6214,13 @@ func (x *ViewResponse) GetView() string {
 func (x *ViewResponse) GetScope() *v1.Scope {
 	if x != nil {
 		return x.Scope
+	}
+	return nil
+}
+
+func (x *ViewResponse) GetPartial() *v1.Partial {
+	if x != nil {
+		return x.Partial
 	}
 	return nil
 }
@@ -11395,14 +11404,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\rheld_revision\x18\x03 \x01(\x04R\fheldRevision\"S\n" +
 	"\vViewRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x120\n" +
-	"\x06within\x18\x02 \x03(\v2\x18.fanout.catalog.v1.ScopeR\x06within\"\xae\x01\n" +
+	"\x06within\x18\x02 \x03(\v2\x18.fanout.catalog.v1.ScopeR\x06within\"\xe4\x01\n" +
 	"\fViewResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04view\x18\x05 \x01(\tR\x04view\x12.\n" +
-	"\x05scope\x18\x06 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x05scope\"\xb2\x01\n" +
+	"\x05scope\x18\x06 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x05scope\x124\n" +
+	"\apartial\x18\a \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"\xb2\x01\n" +
 	"\rVerifyRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
 	"\x04deep\x18\x02 \x01(\bR\x04deep\x12\x16\n" +
@@ -11977,14 +11987,15 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Policy)(nil),                 // 154: fanout.catalog.v1.Policy
 	(*v1.GroupSettings)(nil),          // 155: fanout.catalog.v1.GroupSettings
 	(*v1.KeepRule)(nil),               // 156: fanout.catalog.v1.KeepRule
-	(*v1.ReleaseFile)(nil),            // 157: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 158: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 159: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 160: fanout.catalog.v1.FreezeException
-	(*v1.JoinToken)(nil),              // 161: fanout.catalog.v1.JoinToken
-	(*v1.Budget)(nil),                 // 162: fanout.catalog.v1.Budget
-	(*v1.RateOverride)(nil),           // 163: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 164: fanout.transfer.v1.Priority
+	(*v1.Partial)(nil),                // 157: fanout.catalog.v1.Partial
+	(*v1.ReleaseFile)(nil),            // 158: fanout.catalog.v1.ReleaseFile
+	(*v1.StoredPlan)(nil),             // 159: fanout.catalog.v1.StoredPlan
+	(*v1.Access)(nil),                 // 160: fanout.catalog.v1.Access
+	(*v1.FreezeException)(nil),        // 161: fanout.catalog.v1.FreezeException
+	(*v1.JoinToken)(nil),              // 162: fanout.catalog.v1.JoinToken
+	(*v1.Budget)(nil),                 // 163: fanout.catalog.v1.Budget
+	(*v1.RateOverride)(nil),           // 164: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 165: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
@@ -12080,177 +12091,178 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	155, // 90: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
 	151, // 91: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
 	151, // 92: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	151, // 93: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	73,  // 94: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	74,  // 95: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	75,  // 96: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	76,  // 97: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	79,  // 98: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	135, // 99: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	157, // 100: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	153, // 101: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	86,  // 102: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	84,  // 103: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	85,  // 104: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	82,  // 105: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	141, // 106: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	83,  // 107: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	136, // 108: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	141, // 109: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	79,  // 110: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	88,  // 111: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	79,  // 112: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	153, // 113: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	141, // 114: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	92,  // 115: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	137, // 116: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	13,  // 117: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	153, // 118: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	154, // 119: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	154, // 120: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	154, // 121: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	158, // 122: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	158, // 123: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	159, // 124: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	159, // 125: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	159, // 126: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	141, // 127: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	141, // 128: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	141, // 129: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	160, // 130: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	145, // 131: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	138, // 132: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	139, // 133: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	161, // 134: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	161, // 135: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	162, // 136: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	162, // 137: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	162, // 138: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	163, // 139: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	163, // 140: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	141, // 141: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	130, // 142: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	24,  // 143: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	131, // 144: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	131, // 145: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	132, // 146: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	133, // 147: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	141, // 148: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	163, // 149: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	164, // 150: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	141, // 151: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	141, // 152: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	83,  // 153: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	141, // 154: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 155: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	7,   // 156: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	11,  // 157: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	14,  // 158: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	17,  // 159: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	21,  // 160: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	128, // 161: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	122, // 162: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	124, // 163: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	126, // 164: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	25,  // 165: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	27,  // 166: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	29,  // 167: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	31,  // 168: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	34,  // 169: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	36,  // 170: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	38,  // 171: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	40,  // 172: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	42,  // 173: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	46,  // 174: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	48,  // 175: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	51,  // 176: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	53,  // 177: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	55,  // 178: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	57,  // 179: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	61,  // 180: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	59,  // 181: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	63,  // 182: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	65,  // 183: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	67,  // 184: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	80,  // 185: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	90,  // 186: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	93,  // 187: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	95,  // 188: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	97,  // 189: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	99,  // 190: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	101, // 191: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	103, // 192: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	106, // 193: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	108, // 194: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	112, // 195: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	114, // 196: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	116, // 197: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	118, // 198: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	120, // 199: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	110, // 200: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	69,  // 201: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	71,  // 202: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	77,  // 203: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	87,  // 204: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	2,   // 205: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 206: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	6,   // 207: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	8,   // 208: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	12,  // 209: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	15,  // 210: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	18,  // 211: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	22,  // 212: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	129, // 213: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	123, // 214: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	125, // 215: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	127, // 216: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	26,  // 217: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	28,  // 218: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	30,  // 219: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	32,  // 220: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	35,  // 221: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	37,  // 222: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	39,  // 223: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	41,  // 224: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	43,  // 225: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	47,  // 226: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	49,  // 227: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	52,  // 228: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	54,  // 229: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	56,  // 230: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	58,  // 231: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	62,  // 232: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	60,  // 233: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	64,  // 234: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	66,  // 235: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	68,  // 236: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	81,  // 237: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	91,  // 238: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	94,  // 239: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	96,  // 240: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	98,  // 241: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	100, // 242: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	102, // 243: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	104, // 244: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	107, // 245: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	109, // 246: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	113, // 247: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	115, // 248: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	117, // 249: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	119, // 250: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	121, // 251: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	111, // 252: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	70,  // 253: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	72,  // 254: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	78,  // 255: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 256: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	3,   // 257: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 258: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	207, // [207:259] is the sub-list for method output_type
-	155, // [155:207] is the sub-list for method input_type
-	155, // [155:155] is the sub-list for extension type_name
-	155, // [155:155] is the sub-list for extension extendee
-	0,   // [0:155] is the sub-list for field type_name
+	157, // 93: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	151, // 94: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	73,  // 95: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	74,  // 96: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	75,  // 97: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	76,  // 98: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	79,  // 99: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	135, // 100: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	158, // 101: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	153, // 102: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	86,  // 103: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	84,  // 104: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	85,  // 105: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	82,  // 106: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	141, // 107: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	83,  // 108: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	136, // 109: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	141, // 110: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	79,  // 111: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	88,  // 112: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	79,  // 113: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	153, // 114: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	141, // 115: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	92,  // 116: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	137, // 117: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	13,  // 118: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	153, // 119: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	154, // 120: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	154, // 121: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	154, // 122: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	159, // 123: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	159, // 124: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	160, // 125: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	160, // 126: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	160, // 127: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	141, // 128: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	141, // 129: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	141, // 130: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	161, // 131: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	145, // 132: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	138, // 133: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	139, // 134: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	162, // 135: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	162, // 136: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	163, // 137: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	163, // 138: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	163, // 139: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	164, // 140: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	164, // 141: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	141, // 142: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	130, // 143: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	24,  // 144: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	131, // 145: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	131, // 146: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	132, // 147: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	133, // 148: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	141, // 149: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	164, // 150: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	165, // 151: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	141, // 152: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	141, // 153: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	83,  // 154: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	141, // 155: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 156: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 157: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 158: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 159: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 160: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 161: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	128, // 162: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	122, // 163: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	124, // 164: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	126, // 165: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	25,  // 166: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 167: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 168: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 169: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 170: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 171: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 172: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	40,  // 173: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	42,  // 174: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	46,  // 175: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	48,  // 176: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	51,  // 177: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	53,  // 178: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	55,  // 179: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	57,  // 180: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	61,  // 181: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	59,  // 182: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	63,  // 183: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	65,  // 184: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	67,  // 185: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	80,  // 186: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	90,  // 187: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	93,  // 188: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	95,  // 189: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	97,  // 190: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	99,  // 191: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	101, // 192: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	103, // 193: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	106, // 194: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	108, // 195: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	112, // 196: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	114, // 197: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	116, // 198: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	118, // 199: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	120, // 200: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	110, // 201: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	69,  // 202: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	71,  // 203: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	77,  // 204: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	87,  // 205: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	2,   // 206: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 207: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 208: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 209: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 210: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 211: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 212: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 213: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	129, // 214: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	123, // 215: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	125, // 216: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	127, // 217: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	26,  // 218: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 219: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 220: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 221: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 222: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 223: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 224: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	41,  // 225: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	43,  // 226: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	47,  // 227: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	49,  // 228: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	52,  // 229: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	54,  // 230: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	56,  // 231: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	58,  // 232: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	62,  // 233: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	60,  // 234: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	64,  // 235: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	66,  // 236: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	68,  // 237: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	81,  // 238: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	91,  // 239: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	94,  // 240: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	96,  // 241: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	98,  // 242: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	100, // 243: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	102, // 244: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	104, // 245: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	107, // 246: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	109, // 247: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	113, // 248: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	115, // 249: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	117, // 250: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	119, // 251: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	121, // 252: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	111, // 253: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	70,  // 254: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	72,  // 255: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	78,  // 256: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 257: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	3,   // 258: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 259: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	208, // [208:260] is the sub-list for method output_type
+	156, // [156:208] is the sub-list for method input_type
+	156, // [156:156] is the sub-list for extension type_name
+	156, // [156:156] is the sub-list for extension extendee
+	0,   // [0:156] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

@@ -81,7 +81,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61, 0}
 }
 
 // Kind says what happened.
@@ -206,7 +206,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -1012,6 +1012,144 @@ func (x *KeepRule) GetTags() *TagFilter {
 	return nil
 }
 
+// Partial describes a catalog that has only the records from which a group can tell what its own registries show.
+// Only a group without groups below it has one. Feature level 5.
+type Partial struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// keep is as in Subscription.
+	Keep uint32 `protobuf:"varint,2,opt,name=keep,proto3" json:"keep,omitempty"`
+	// tags is as in Subscription.
+	Tags          *TagFilter `protobuf:"bytes,3,opt,name=tags,proto3" json:"tags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Partial) Reset() {
+	*x = Partial{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Partial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Partial) ProtoMessage() {}
+
+func (x *Partial) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Partial.ProtoReflect.Descriptor instead.
+func (*Partial) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Partial) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Partial) GetKeep() uint32 {
+	if x != nil {
+		return x.Keep
+	}
+	return 0
+}
+
+func (x *Partial) GetTags() *TagFilter {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+// Holding describes the records that a group has received completely.
+type Holding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is the revision up to which it has them.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// sum is the sum at that revision.
+	Sum []byte `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	// demand selects their repositories. Absent: the group has no such records.
+	Demand *Scope `protobuf:"bytes,3,opt,name=demand,proto3" json:"demand,omitempty"`
+	// partial selects among the records of each repository. Absent: the group has all of them.
+	Partial       *Partial `protobuf:"bytes,4,opt,name=partial,proto3" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Holding) Reset() {
+	*x = Holding{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Holding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Holding) ProtoMessage() {}
+
+func (x *Holding) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Holding.ProtoReflect.Descriptor instead.
+func (*Holding) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Holding) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Holding) GetSum() []byte {
+	if x != nil {
+		return x.Sum
+	}
+	return nil
+}
+
+func (x *Holding) GetDemand() *Scope {
+	if x != nil {
+		return x.Demand
+	}
+	return nil
+}
+
+func (x *Holding) GetPartial() *Partial {
+	if x != nil {
+		return x.Partial
+	}
+	return nil
+}
+
 // Scope is the union of the subscriptions of a group and of all groups below it. An empty union selects
 // nothing.
 type Scope struct {
@@ -1024,7 +1162,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1174,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1187,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{10}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Scope) GetAnyOf() []*Subscription {
@@ -1087,7 +1225,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1237,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1250,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{11}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Member) GetSite() string {
@@ -1192,7 +1330,7 @@ type GroupSettings struct {
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1342,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1355,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{12}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GroupSettings) GetLabels() map[string]string {
@@ -1286,7 +1424,7 @@ type PublishSettings struct {
 
 func (x *PublishSettings) Reset() {
 	*x = PublishSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1436,7 @@ func (x *PublishSettings) String() string {
 func (*PublishSettings) ProtoMessage() {}
 
 func (x *PublishSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[13]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1449,7 @@ func (x *PublishSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishSettings.ProtoReflect.Descriptor instead.
 func (*PublishSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{13}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PublishSettings) GetRepositories() []string {
@@ -1376,7 +1514,7 @@ type DriftSettings struct {
 
 func (x *DriftSettings) Reset() {
 	*x = DriftSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1526,7 @@ func (x *DriftSettings) String() string {
 func (*DriftSettings) ProtoMessage() {}
 
 func (x *DriftSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[14]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1539,7 @@ func (x *DriftSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriftSettings.ProtoReflect.Descriptor instead.
 func (*DriftSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{14}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DriftSettings) GetChanged() string {
@@ -1441,7 +1579,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1591,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1604,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Group) GetPath() string {
@@ -1524,7 +1662,7 @@ type GroupSite struct {
 
 func (x *GroupSite) Reset() {
 	*x = GroupSite{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1674,7 @@ func (x *GroupSite) String() string {
 func (*GroupSite) ProtoMessage() {}
 
 func (x *GroupSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1687,7 @@ func (x *GroupSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSite.ProtoReflect.Descriptor instead.
 func (*GroupSite) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GroupSite) GetSite() string {
@@ -1589,7 +1727,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +1739,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +1752,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Command) GetTime() *timestamppb.Timestamp {
@@ -1693,6 +1831,7 @@ type Change struct {
 	//	*Change_SetPlan
 	//	*Change_AddFreezeException
 	//	*Change_Expire
+	//	*Change_Shed
 	//	*Change_SetBudgets
 	//	*Change_SetRateOverride
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
@@ -1702,7 +1841,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1853,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,7 +1866,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Change) GetKind() isChange_Kind {
@@ -2043,6 +2182,15 @@ func (x *Change) GetExpire() *Expire {
 	return nil
 }
 
+func (x *Change) GetShed() *Shed {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_Shed); ok {
+			return x.Shed
+		}
+	}
+	return nil
+}
+
 func (x *Change) GetSetBudgets() *SetBudgets {
 	if x != nil {
 		if x, ok := x.Kind.(*Change_SetBudgets); ok {
@@ -2236,6 +2384,11 @@ type Change_Expire struct {
 	Expire *Expire `protobuf:"bytes,80,opt,name=expire,proto3,oneof"`
 }
 
+type Change_Shed struct {
+	// shed drops records that a partial catalog does not need. Feature level 5.
+	Shed *Shed `protobuf:"bytes,81,opt,name=shed,proto3,oneof"`
+}
+
 type Change_SetBudgets struct {
 	// set_budgets replaces the budgets of links, at headquarters.
 	SetBudgets *SetBudgets `protobuf:"bytes,100,opt,name=set_budgets,json=setBudgets,proto3,oneof"`
@@ -2314,6 +2467,8 @@ func (*Change_AddFreezeException) isChange_Kind() {}
 
 func (*Change_Expire) isChange_Kind() {}
 
+func (*Change_Shed) isChange_Kind() {}
+
 func (*Change_SetBudgets) isChange_Kind() {}
 
 func (*Change_SetRateOverride) isChange_Kind() {}
@@ -2330,7 +2485,7 @@ type ReplaceRecords struct {
 
 func (x *ReplaceRecords) Reset() {
 	*x = ReplaceRecords{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2497,7 @@ func (x *ReplaceRecords) String() string {
 func (*ReplaceRecords) ProtoMessage() {}
 
 func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2510,7 @@ func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecords.ProtoReflect.Descriptor instead.
 func (*ReplaceRecords) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReplaceRecords) GetRecords() []*ReplaceRecord {
@@ -2378,7 +2533,7 @@ type ReplaceRecord struct {
 
 func (x *ReplaceRecord) Reset() {
 	*x = ReplaceRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2545,7 @@ func (x *ReplaceRecord) String() string {
 func (*ReplaceRecord) ProtoMessage() {}
 
 func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2558,7 @@ func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecord.ProtoReflect.Descriptor instead.
 func (*ReplaceRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReplaceRecord) GetRecord() *Record {
@@ -2433,7 +2588,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2445,7 +2600,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2458,7 +2613,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -2479,7 +2634,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2646,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2659,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Found) GetEpoch() string {
@@ -2558,7 +2713,7 @@ type Publish struct {
 
 func (x *Publish) Reset() {
 	*x = Publish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2725,7 @@ func (x *Publish) String() string {
 func (*Publish) ProtoMessage() {}
 
 func (x *Publish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2738,7 @@ func (x *Publish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Publish.ProtoReflect.Descriptor instead.
 func (*Publish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Publish) GetRevision() uint64 {
@@ -2706,7 +2861,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2873,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2886,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Pin) GetUntil() *timestamppb.Timestamp {
@@ -2784,7 +2939,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +2951,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +2964,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -2877,7 +3032,7 @@ func (x *Unpublish) GetTarget() *Descriptor {
 
 // Import applies records from the parent. A record is applied if its revision is higher than that of the
 // existing record. A resync is a series of imports with the same resync ID. The last one has end set and
-// drops all records that the series did not contain.
+// drops all records that the series did not contain, except those that a difference leaves in place.
 type Import struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// records are in revision order.
@@ -2899,14 +3054,19 @@ type Import struct {
 	Pruned uint64 `protobuf:"varint,7,opt,name=pruned,proto3" json:"pruned,omitempty"`
 	// since is set within a resync: every change in the new scope after this revision, up to the revision of
 	// position, has been received with this import. Absent: not known.
-	Since         *uint64 `protobuf:"varint,20,opt,name=since,proto3,oneof" json:"since,omitempty"`
+	Since *uint64 `protobuf:"varint,20,opt,name=since,proto3,oneof" json:"since,omitempty"`
+	// difference means that the resync leaves out what the group held before it. The first import of a resync
+	// decides. Feature level 5.
+	Difference bool `protobuf:"varint,30,opt,name=difference,proto3" json:"difference,omitempty"`
+	// partial is set if the catalog is a partial one after the resync. Feature level 5.
+	Partial       *Partial `protobuf:"bytes,31,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +3078,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +3091,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -2990,6 +3150,75 @@ func (x *Import) GetSince() uint64 {
 	return 0
 }
 
+func (x *Import) GetDifference() bool {
+	if x != nil {
+		return x.Difference
+	}
+	return false
+}
+
+func (x *Import) GetPartial() *Partial {
+	if x != nil {
+		return x.Partial
+	}
+	return nil
+}
+
+// Shed drops records from a partial catalog. Those that it needs stay.
+type Shed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revisions are those of records whose tags no registry of the group has.
+	Revisions []uint64 `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"`
+	// seen is the revision of the catalog when that was found. Repositories that have changed since keep their records.
+	Seen          uint64 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Shed) Reset() {
+	*x = Shed{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Shed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Shed) ProtoMessage() {}
+
+func (x *Shed) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Shed.ProtoReflect.Descriptor instead.
+func (*Shed) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *Shed) GetRevisions() []uint64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return nil
+}
+
+func (x *Shed) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
 // ResyncProgress describes how far a resync has come, so that it can resume after an interruption.
 type ResyncProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3003,14 +3232,16 @@ type ResyncProgress struct {
 	// demand is the demand from which the hash of the new scope was computed.
 	Demand *Scope `protobuf:"bytes,4,opt,name=demand,proto3" json:"demand,omitempty"`
 	// pruned is the revision up to which the parent had dropped tombstones.
-	Pruned        uint64 `protobuf:"varint,5,opt,name=pruned,proto3" json:"pruned,omitempty"`
+	Pruned uint64 `protobuf:"varint,5,opt,name=pruned,proto3" json:"pruned,omitempty"`
+	// difference is as in Import.
+	Difference    bool `protobuf:"varint,6,opt,name=difference,proto3" json:"difference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3253,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3266,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -3073,6 +3304,13 @@ func (x *ResyncProgress) GetPruned() uint64 {
 	return 0
 }
 
+func (x *ResyncProgress) GetDifference() bool {
+	if x != nil {
+		return x.Difference
+	}
+	return false
+}
+
 // Served describes the records that the groups below are served from while a resync is running.
 type Served struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3086,7 +3324,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3336,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3349,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -3139,7 +3377,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3389,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3402,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -3185,7 +3423,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3197,7 +3435,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3210,7 +3448,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -3231,7 +3469,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3481,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +3494,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -3277,7 +3515,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3527,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3540,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -3323,7 +3561,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3573,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3586,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -3370,7 +3608,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3620,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3633,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -3442,7 +3680,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3454,7 +3692,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3467,7 +3705,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -3575,7 +3813,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3825,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3838,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -3633,7 +3871,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3883,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3896,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -3706,7 +3944,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3956,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3969,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -3802,7 +4040,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3814,7 +4052,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3827,7 +4065,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -3879,7 +4117,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4129,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4142,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Expire) GetRevisions() []uint64 {
@@ -3939,7 +4177,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4189,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3964,7 +4202,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -4006,7 +4244,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4256,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4269,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -4079,7 +4317,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4329,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4342,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -4216,7 +4454,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4466,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4479,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -4472,14 +4710,21 @@ type SnapshotHeader struct {
 	// Feature level 3.
 	Undone []*UndoneImage `protobuf:"bytes,73,rep,name=undone,proto3" json:"undone,omitempty"`
 	// rate_override replaces the budget of this group's link. Absent: none.
-	RateOverride  *RateOverride `protobuf:"bytes,100,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
+	RateOverride *RateOverride `protobuf:"bytes,100,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
+	// partial is set if the catalog is a partial one. Feature level 5.
+	Partial *Partial `protobuf:"bytes,110,opt,name=partial,proto3" json:"partial,omitempty"`
+	// was_complete means that the group had all that demand and partial select when the current resync began.
+	// Feature level 5.
+	WasComplete bool `protobuf:"varint,111,opt,name=was_complete,json=wasComplete,proto3" json:"was_complete,omitempty"`
+	// difference means that the current resync is a difference. Feature level 5.
+	Difference    bool `protobuf:"varint,112,opt,name=difference,proto3" json:"difference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4736,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4749,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -4682,6 +4927,27 @@ func (x *SnapshotHeader) GetRateOverride() *RateOverride {
 	return nil
 }
 
+func (x *SnapshotHeader) GetPartial() *Partial {
+	if x != nil {
+		return x.Partial
+	}
+	return nil
+}
+
+func (x *SnapshotHeader) GetWasComplete() bool {
+	if x != nil {
+		return x.WasComplete
+	}
+	return false
+}
+
+func (x *SnapshotHeader) GetDifference() bool {
+	if x != nil {
+		return x.Difference
+	}
+	return false
+}
+
 // ResyncSeen lists refs that the current resync has sent so far.
 type ResyncSeen struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4693,7 +4959,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4705,7 +4971,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4718,7 +4984,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -4741,7 +5007,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +5019,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +5032,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -4801,7 +5067,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +5079,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +5092,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Plan) GetName() string {
@@ -4895,7 +5161,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4907,7 +5173,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4920,7 +5186,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Wave) GetName() string {
@@ -5030,7 +5296,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5042,7 +5308,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5055,7 +5321,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -5110,7 +5376,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5388,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5401,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -5167,7 +5433,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5179,7 +5445,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5192,7 +5458,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Check) GetUrl() string {
@@ -5269,7 +5535,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5547,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5560,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Window) GetAllow() []string {
@@ -5326,7 +5592,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5338,7 +5604,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5351,7 +5617,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -5414,7 +5680,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5426,7 +5692,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5439,7 +5705,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Policy) GetName() string {
@@ -5541,7 +5807,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5819,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5832,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Rollout) GetId() string {
@@ -5756,7 +6022,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5768,7 +6034,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5781,7 +6047,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -5869,7 +6135,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5881,7 +6147,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5894,7 +6160,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -5936,7 +6202,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5948,7 +6214,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5961,7 +6227,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -6010,7 +6276,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6022,7 +6288,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6035,7 +6301,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -6083,7 +6349,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6095,7 +6361,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6108,7 +6374,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Undone) GetBy() string {
@@ -6156,7 +6422,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6168,7 +6434,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6181,7 +6447,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -6238,7 +6504,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +6516,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6529,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -6339,7 +6605,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6617,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +6630,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Exception) GetPast() string {
@@ -6430,7 +6696,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6442,7 +6708,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6455,7 +6721,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -6569,7 +6835,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6581,7 +6847,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6594,7 +6860,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -6672,7 +6938,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6684,7 +6950,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6697,7 +6963,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -6801,7 +7067,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6813,7 +7079,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6826,7 +7092,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -6886,7 +7152,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6898,7 +7164,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6911,7 +7177,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -7003,7 +7269,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7015,7 +7281,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7028,7 +7294,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -7083,7 +7349,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7095,7 +7361,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7108,7 +7374,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -7179,7 +7445,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7191,7 +7457,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7204,7 +7470,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -7269,7 +7535,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7281,7 +7547,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7294,7 +7560,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -7330,7 +7596,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7342,7 +7608,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7355,7 +7621,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -7409,7 +7675,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7421,7 +7687,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7434,7 +7700,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -7501,7 +7767,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7513,7 +7779,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7526,7 +7792,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -7561,7 +7827,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7573,7 +7839,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7586,7 +7852,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -7613,7 +7879,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7625,7 +7891,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7638,7 +7904,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -7682,7 +7948,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7694,7 +7960,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7707,7 +7973,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetPlan) GetName() string {
@@ -7739,7 +8005,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7751,7 +8017,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7764,7 +8030,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -7809,7 +8075,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7821,7 +8087,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7834,7 +8100,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -7898,7 +8164,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7910,7 +8176,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7923,7 +8189,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -7980,7 +8246,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7992,7 +8258,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8005,7 +8271,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -8054,7 +8320,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8066,7 +8332,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8079,7 +8345,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -8100,7 +8366,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8112,7 +8378,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8125,7 +8391,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -8204,7 +8470,16 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\ainclude\x18\x02 \x03(\tR\ainclude\x12\x18\n" +
 	"\aexclude\x18\x03 \x03(\tR\aexclude\"<\n" +
 	"\bKeepRule\x120\n" +
-	"\x04tags\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"?\n" +
+	"\x04tags\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"e\n" +
+	"\aPartial\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04keep\x18\x02 \x01(\rR\x04keep\x120\n" +
+	"\x04tags\x18\x03 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"\x9f\x01\n" +
+	"\aHolding\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
+	"\x03sum\x18\x02 \x01(\fR\x03sum\x120\n" +
+	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
+	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
 	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xf5\x01\n" +
 	"\x06Member\x12\x12\n" +
@@ -8257,7 +8532,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\achanges\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12\x14\n" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xa0\x13\n" +
+	" \x01(\tR\bchecksum\"\xcf\x13\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -8296,7 +8571,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x0farchive_rollout\x18F \x01(\v2!.fanout.catalog.v1.ArchiveRolloutH\x00R\x0earchiveRollout\x127\n" +
 	"\bset_plan\x18G \x01(\v2\x1a.fanout.catalog.v1.SetPlanH\x00R\asetPlan\x12V\n" +
 	"\x14add_freeze_exception\x18H \x01(\v2\".fanout.catalog.v1.FreezeExceptionH\x00R\x12addFreezeException\x123\n" +
-	"\x06expire\x18P \x01(\v2\x19.fanout.catalog.v1.ExpireH\x00R\x06expire\x12@\n" +
+	"\x06expire\x18P \x01(\v2\x19.fanout.catalog.v1.ExpireH\x00R\x06expire\x12-\n" +
+	"\x04shed\x18Q \x01(\v2\x17.fanout.catalog.v1.ShedH\x00R\x04shed\x12@\n" +
 	"\vset_budgets\x18d \x01(\v2\x1d.fanout.catalog.v1.SetBudgetsH\x00R\n" +
 	"setBudgets\x12P\n" +
 	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverrideB\x06\n" +
@@ -8346,7 +8622,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bobserved\x18\x06 \x01(\bR\bobserved\x12 \n" +
 	"\vtraceparent\x18\a \x01(\tR\vtraceparent\x12\x14\n" +
 	"\x05purge\x18\x14 \x01(\bR\x05purge\x125\n" +
-	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xca\x02\n" +
+	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xa0\x03\n" +
 	"\x06Import\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -8355,14 +8631,24 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\bR\x03end\x120\n" +
 	"\x06demand\x18\x06 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x12\x16\n" +
 	"\x06pruned\x18\a \x01(\x04R\x06pruned\x12\x19\n" +
-	"\x05since\x18\x14 \x01(\x04H\x00R\x05since\x88\x01\x01B\b\n" +
-	"\x06_since\"\xb9\x01\n" +
+	"\x05since\x18\x14 \x01(\x04H\x00R\x05since\x88\x01\x01\x12\x1e\n" +
+	"\n" +
+	"difference\x18\x1e \x01(\bR\n" +
+	"difference\x124\n" +
+	"\apartial\x18\x1f \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartialB\b\n" +
+	"\x06_since\"8\n" +
+	"\x04Shed\x12\x1c\n" +
+	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x12\n" +
+	"\x04seen\x18\x02 \x01(\x04R\x04seen\"\xd9\x01\n" +
 	"\x0eResyncProgress\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\x04R\x05since\x120\n" +
 	"\x06demand\x18\x04 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x12\x16\n" +
-	"\x06pruned\x18\x05 \x01(\x04R\x06pruned\"s\n" +
+	"\x06pruned\x18\x05 \x01(\x04R\x06pruned\x12\x1e\n" +
+	"\n" +
+	"difference\x18\x06 \x01(\bR\n" +
+	"difference\"s\n" +
 	"\x06Served\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x120\n" +
 	"\x06demand\x18\x02 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\">\n" +
@@ -8461,7 +8747,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bdeletion\x18\b \x01(\v2\x1b.fanout.catalog.v1.DeletionH\x00R\bdeletion\x126\n" +
 	"\arollout\x18\x14 \x01(\v2\x1a.fanout.catalog.v1.RolloutH\x00R\arollout\x12@\n" +
 	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchivedB\x06\n" +
-	"\x04kind\"\xa7\t\n" +
+	"\x04kind\"\xa0\n" +
+	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -8488,7 +8775,12 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\breleased\x18G \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12>\n" +
 	"\barchived\x18H \x03(\v2\".fanout.catalog.v1.ArchivedRolloutR\barchived\x126\n" +
 	"\x06undone\x18I \x03(\v2\x1e.fanout.catalog.v1.UndoneImageR\x06undone\x12D\n" +
-	"\rrate_override\x18d \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\" \n" +
+	"\rrate_override\x18d \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x124\n" +
+	"\apartial\x18n \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\x12!\n" +
+	"\fwas_complete\x18o \x01(\bR\vwasComplete\x12\x1e\n" +
+	"\n" +
+	"difference\x18p \x01(\bR\n" +
+	"difference\" \n" +
 	"\n" +
 	"ResyncSeen\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\"?\n" +
@@ -8824,7 +9116,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
@@ -8838,303 +9130,312 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*TagFilter)(nil),             // 9: fanout.catalog.v1.TagFilter
 	(*TagRule)(nil),               // 10: fanout.catalog.v1.TagRule
 	(*KeepRule)(nil),              // 11: fanout.catalog.v1.KeepRule
-	(*Scope)(nil),                 // 12: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 13: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 14: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 15: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 16: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 17: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 18: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 19: fanout.catalog.v1.Command
-	(*Change)(nil),                // 20: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 21: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 22: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 23: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 24: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 25: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 26: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 27: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 28: fanout.catalog.v1.Import
-	(*ResyncProgress)(nil),        // 29: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 30: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 31: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 32: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 33: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 34: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 35: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 36: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 37: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 38: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 39: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 40: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 41: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 42: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 43: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 44: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 45: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 46: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 47: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 48: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 49: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 50: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 51: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 52: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 53: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 54: fanout.catalog.v1.Check
-	(*Window)(nil),                // 55: fanout.catalog.v1.Window
-	(*Release)(nil),               // 56: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 57: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 58: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 59: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 60: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 61: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 62: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 63: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 64: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 65: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 66: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 67: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 68: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 69: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 70: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 71: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 72: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 73: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 74: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 75: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 76: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 77: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 78: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 79: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 80: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 81: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 82: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 83: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 84: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 85: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 86: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 87: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 88: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 89: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 90: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 91: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 92: google.protobuf.Duration
-	(*Signature)(nil),             // 93: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 94: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 95: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 96: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 97: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 98: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 99: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 100: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 101: fanout.catalog.v1.SetRateOverride
-	(*Access)(nil),                // 102: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 103: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 104: fanout.catalog.v1.RateOverride
+	(*Partial)(nil),               // 12: fanout.catalog.v1.Partial
+	(*Holding)(nil),               // 13: fanout.catalog.v1.Holding
+	(*Scope)(nil),                 // 14: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 15: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 16: fanout.catalog.v1.GroupSettings
+	(*PublishSettings)(nil),       // 17: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 18: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 19: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 20: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 21: fanout.catalog.v1.Command
+	(*Change)(nil),                // 22: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 23: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 24: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 25: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 26: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 27: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 28: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 29: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 30: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 31: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 32: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 33: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 34: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 35: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 36: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 37: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 38: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 39: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 40: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 41: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 42: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 43: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 44: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 45: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 46: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 47: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 48: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 49: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 50: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 51: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 52: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 53: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 54: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 55: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 56: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 57: fanout.catalog.v1.Check
+	(*Window)(nil),                // 58: fanout.catalog.v1.Window
+	(*Release)(nil),               // 59: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 60: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 61: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 62: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 63: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 64: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 65: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 66: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 67: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 68: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 69: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 70: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 71: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 72: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 73: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 74: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 75: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 76: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 77: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 78: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 79: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 80: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 81: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 82: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 83: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 84: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 85: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 86: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 87: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 88: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 89: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 90: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 91: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 92: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 93: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 94: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 95: google.protobuf.Duration
+	(*Signature)(nil),             // 96: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 97: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 98: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 99: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 100: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 101: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 102: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 103: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 104: fanout.catalog.v1.SetRateOverride
+	(*Access)(nil),                // 105: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 106: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 107: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	91,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	56,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	92,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	93,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	94,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	94,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	59,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	95,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	96,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	91,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	91,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	91,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	94,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	94,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	94,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	91,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	94,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
 	6,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	9,   // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	10,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
 	9,   // 16: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	8,   // 17: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	88,  // 18: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	8,   // 19: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	15,  // 20: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	16,  // 21: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	92,  // 22: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	89,  // 23: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	12,  // 24: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 25: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	11,  // 26: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	91,  // 27: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	20,  // 28: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	24,  // 29: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	25,  // 30: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	27,  // 31: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	28,  // 32: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	31,  // 33: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	32,  // 34: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	33,  // 35: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	34,  // 36: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	35,  // 37: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	36,  // 38: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	38,  // 39: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	39,  // 40: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	44,  // 41: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	45,  // 42: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	41,  // 43: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	43,  // 44: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	72,  // 45: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	73,  // 46: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	74,  // 47: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	82,  // 48: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	86,  // 49: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	87,  // 50: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	23,  // 51: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	94,  // 52: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	21,  // 53: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	95,  // 54: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	96,  // 55: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	97,  // 56: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	98,  // 57: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	99,  // 58: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	79,  // 59: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	81,  // 60: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	84,  // 61: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	42,  // 62: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	100, // 63: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	101, // 64: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	22,  // 65: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 66: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 67: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 68: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 69: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	91,  // 70: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	26,  // 71: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	91,  // 72: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	2,   // 73: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 74: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 75: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 76: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	12,  // 77: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 78: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	12,  // 79: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 80: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	12,  // 81: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 82: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	14,  // 83: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 84: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 85: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	91,  // 86: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	91,  // 87: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	91,  // 88: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	37,  // 89: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	91,  // 90: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 91: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	17,  // 92: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 93: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	58,  // 94: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	57,  // 95: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	83,  // 96: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	62,  // 97: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	47,  // 98: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 99: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	13,  // 100: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	17,  // 101: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	49,  // 102: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	48,  // 103: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	37,  // 104: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	40,  // 105: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	58,  // 106: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	78,  // 107: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 108: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 109: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	91,  // 110: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	14,  // 111: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	12,  // 112: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	57,  // 113: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	83,  // 114: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	83,  // 115: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	29,  // 116: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	30,  // 117: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	102, // 118: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	103, // 119: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	80,  // 120: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	62,  // 121: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	78,  // 122: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	64,  // 123: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	104, // 124: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	51,  // 125: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	92,  // 126: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	52,  // 127: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	52,  // 128: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	55,  // 129: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	92,  // 130: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	90,  // 131: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	53,  // 132: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	54,  // 133: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	92,  // 134: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	92,  // 135: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 136: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 137: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	92,  // 138: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	59,  // 139: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	50,  // 140: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	65,  // 141: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	69,  // 142: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	91,  // 143: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	91,  // 144: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	71,  // 145: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	61,  // 146: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	63,  // 147: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	59,  // 148: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 149: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 150: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	60,  // 151: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 152: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	91,  // 153: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	61,  // 154: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	91,  // 155: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	91,  // 156: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	66,  // 157: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	63,  // 158: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	91,  // 159: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	91,  // 160: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	92,  // 161: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	67,  // 162: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	66,  // 163: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	91,  // 164: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	92,  // 165: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	92,  // 166: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	91,  // 167: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	68,  // 168: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	91,  // 169: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	91,  // 170: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	91,  // 171: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	92,  // 172: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	70,  // 173: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	91,  // 174: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	91,  // 175: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	91,  // 176: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 177: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	58,  // 178: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	76,  // 179: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	77,  // 180: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	92,  // 181: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	75,  // 182: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	92,  // 183: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	68,  // 184: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	91,  // 185: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	78,  // 186: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	91,  // 187: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	57,  // 188: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	57,  // 189: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	91,  // 190: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	91,  // 191: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	84,  // 192: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	91,  // 193: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	85,  // 194: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	83,  // 195: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	83,  // 196: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	197, // [197:197] is the sub-list for method output_type
-	197, // [197:197] is the sub-list for method input_type
-	197, // [197:197] is the sub-list for extension type_name
-	197, // [197:197] is the sub-list for extension extendee
-	0,   // [0:197] is the sub-list for field type_name
+	9,   // 17: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	14,  // 18: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	12,  // 19: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	8,   // 20: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	91,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	8,   // 22: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	17,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	18,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	95,  // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	92,  // 26: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	14,  // 27: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	20,  // 28: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	11,  // 29: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	94,  // 30: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	22,  // 31: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	26,  // 32: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	27,  // 33: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	29,  // 34: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	30,  // 35: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	34,  // 36: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	35,  // 37: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	36,  // 38: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	37,  // 39: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	38,  // 40: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	39,  // 41: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	41,  // 42: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	42,  // 43: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	47,  // 44: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	48,  // 45: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	44,  // 46: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	46,  // 47: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	75,  // 48: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	76,  // 49: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	77,  // 50: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	85,  // 51: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	89,  // 52: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	90,  // 53: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	25,  // 54: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	97,  // 55: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	23,  // 56: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	98,  // 57: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	99,  // 58: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	100, // 59: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	101, // 60: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	102, // 61: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	82,  // 62: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	84,  // 63: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	87,  // 64: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	45,  // 65: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	31,  // 66: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	103, // 67: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	104, // 68: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	24,  // 69: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	3,   // 70: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	2,   // 71: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 72: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	94,  // 73: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	94,  // 74: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	28,  // 75: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	94,  // 76: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	2,   // 77: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 78: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	6,   // 79: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	7,   // 80: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	14,  // 81: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	12,  // 82: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	6,   // 83: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	14,  // 84: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	6,   // 85: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	14,  // 86: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 87: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	16,  // 88: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	19,  // 89: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	2,   // 90: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	94,  // 91: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	94,  // 92: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	94,  // 93: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	40,  // 94: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	94,  // 95: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	3,   // 96: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	19,  // 97: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	7,   // 98: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	61,  // 99: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	60,  // 100: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	86,  // 101: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	65,  // 102: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	50,  // 103: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	3,   // 104: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	15,  // 105: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	19,  // 106: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	52,  // 107: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	51,  // 108: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	40,  // 109: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	43,  // 110: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	61,  // 111: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	81,  // 112: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	6,   // 113: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	7,   // 114: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	94,  // 115: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	16,  // 116: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	14,  // 117: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	60,  // 118: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	86,  // 119: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	86,  // 120: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	32,  // 121: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	33,  // 122: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	105, // 123: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	106, // 124: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	83,  // 125: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	65,  // 126: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	81,  // 127: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	67,  // 128: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	107, // 129: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	12,  // 130: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	54,  // 131: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	95,  // 132: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	55,  // 133: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	55,  // 134: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	58,  // 135: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	95,  // 136: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	93,  // 137: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	56,  // 138: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	57,  // 139: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	95,  // 140: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	95,  // 141: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	2,   // 142: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 143: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	95,  // 144: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	62,  // 145: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	53,  // 146: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	68,  // 147: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	72,  // 148: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	94,  // 149: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	94,  // 150: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	74,  // 151: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	64,  // 152: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	66,  // 153: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	62,  // 154: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	2,   // 155: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	2,   // 156: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	63,  // 157: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	0,   // 158: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	94,  // 159: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	64,  // 160: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	94,  // 161: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	94,  // 162: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	69,  // 163: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	66,  // 164: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	94,  // 165: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	94,  // 166: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	95,  // 167: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	70,  // 168: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	69,  // 169: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	94,  // 170: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	95,  // 171: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	95,  // 172: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	94,  // 173: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	71,  // 174: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	94,  // 175: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	94,  // 176: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	94,  // 177: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	95,  // 178: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	73,  // 179: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	94,  // 180: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	94,  // 181: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	94,  // 182: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	1,   // 183: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	61,  // 184: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	79,  // 185: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	80,  // 186: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	95,  // 187: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	78,  // 188: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	95,  // 189: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	71,  // 190: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	94,  // 191: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	81,  // 192: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	94,  // 193: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	60,  // 194: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	60,  // 195: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	94,  // 196: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	94,  // 197: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	87,  // 198: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	94,  // 199: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	88,  // 200: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	86,  // 201: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	86,  // 202: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	203, // [203:203] is the sub-list for method output_type
+	203, // [203:203] is the sub-list for method input_type
+	203, // [203:203] is the sub-list for extension type_name
+	203, // [203:203] is the sub-list for extension extendee
+	0,   // [0:203] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -9145,7 +9446,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
-	file_fanout_catalog_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{
 		(*Change_Found)(nil),
 		(*Change_Publish)(nil),
 		(*Change_Unpublish)(nil),
@@ -9180,11 +9481,12 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetPlan)(nil),
 		(*Change_AddFreezeException)(nil),
 		(*Change_Expire)(nil),
+		(*Change_Shed)(nil),
 		(*Change_SetBudgets)(nil),
 		(*Change_SetRateOverride)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[47].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -9196,7 +9498,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[50].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[53].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -9206,7 +9508,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   89,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

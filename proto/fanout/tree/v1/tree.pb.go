@@ -627,7 +627,14 @@ type Hello struct {
 	// cloned is what the last heartbeat of an earlier stream said, for a leader that was just elected.
 	Cloned string `protobuf:"bytes,33,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	// rests means that the child understands Heartbeat.next, so heartbeats may slow down while nothing happens.
-	Rests         bool `protobuf:"varint,40,opt,name=rests,proto3" json:"rests,omitempty"`
+	Rests bool `protobuf:"varint,40,opt,name=rests,proto3" json:"rests,omitempty"`
+	// holding is what the child has already, so that a resync can be a difference. Absent: the child can't apply one.
+	Holding *v1.Holding `protobuf:"bytes,50,opt,name=holding,proto3" json:"holding,omitempty"`
+	// partial asks for a partial catalog. An older parent sends everything.
+	Partial *v1.Partial `protobuf:"bytes,51,opt,name=partial,proto3" json:"partial,omitempty"`
+	// refs has a hash of four bytes for each ref in the child's catalog, sorted. With them, a resync of a partial
+	// catalog can leave out the records that the child neither needs nor has. Absent: not known.
+	Refs          []byte `protobuf:"bytes,52,opt,name=refs,proto3,oneof" json:"refs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -751,6 +758,27 @@ func (x *Hello) GetRests() bool {
 		return x.Rests
 	}
 	return false
+}
+
+func (x *Hello) GetHolding() *v1.Holding {
+	if x != nil {
+		return x.Holding
+	}
+	return nil
+}
+
+func (x *Hello) GetPartial() *v1.Partial {
+	if x != nil {
+		return x.Partial
+	}
+	return nil
+}
+
+func (x *Hello) GetRefs() []byte {
+	if x != nil {
+		return x.Refs
+	}
+	return nil
 }
 
 // Ack reports what the child group has committed to its raft log.
@@ -1253,7 +1281,11 @@ type Records struct {
 	// demand is the part of the child's demand that these records and later ones cover. It is set if the parent
 	// itself has received only this part so far. Absent: unchanged on this stream; initially the demand in the
 	// hello.
-	Demand        *v1.Scope `protobuf:"bytes,51,opt,name=demand,proto3" json:"demand,omitempty"`
+	Demand *v1.Scope `protobuf:"bytes,51,opt,name=demand,proto3" json:"demand,omitempty"`
+	// difference is set within a resync that leaves out what the child holds.
+	Difference bool `protobuf:"varint,52,opt,name=difference,proto3" json:"difference,omitempty"`
+	// partial is set within a resync that leads to the partial catalog in the hello.
+	Partial       bool `protobuf:"varint,53,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1342,6 +1374,20 @@ func (x *Records) GetDemand() *v1.Scope {
 		return x.Demand
 	}
 	return nil
+}
+
+func (x *Records) GetDifference() bool {
+	if x != nil {
+		return x.Difference
+	}
+	return false
+}
+
+func (x *Records) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 // Heartbeat keeps the stream alive and lets the child compute how far it is behind.
@@ -4506,7 +4552,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05hello\x18\x01 \x01(\v2\x15.fanout.tree.v1.HelloH\x00R\x05hello\x12'\n" +
 	"\x03ack\x18\x02 \x01(\v2\x13.fanout.tree.v1.AckH\x00R\x03ack\x126\n" +
 	"\x06health\x18\x03 \x01(\v2\x1c.fanout.tree.v1.HealthUpdateH\x00R\x06healthB\x06\n" +
-	"\x04kind\"\x8a\x04\n" +
+	"\x04kind\"\x98\x05\n" +
 	"\x05Hello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -4520,10 +4566,14 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06stream\x18\x1f \x01(\tR\x06stream\x12%\n" +
 	"\x0efabric_address\x18  \x01(\tR\rfabricAddress\x12\x16\n" +
 	"\x06cloned\x18! \x01(\tR\x06cloned\x12\x14\n" +
-	"\x05rests\x18( \x01(\bR\x05rests\x1a9\n" +
+	"\x05rests\x18( \x01(\bR\x05rests\x124\n" +
+	"\aholding\x182 \x01(\v2\x1a.fanout.catalog.v1.HoldingR\aholding\x124\n" +
+	"\apartial\x183 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\x12\x17\n" +
+	"\x04refs\x184 \x01(\fH\x00R\x04refs\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"x\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_refs\"x\n" +
 	"\x03Ack\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12\x1c\n" +
 	"\theartbeat\x18\x02 \x01(\x04R\theartbeat\x12\x1a\n" +
@@ -4552,7 +4602,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12%\n" +
 	"\x0efabric_address\x18\x02 \x01(\tR\rfabricAddress\x12\x16\n" +
 	"\x06shared\x18\x03 \x01(\tR\x06shared\x12\x12\n" +
-	"\x04well\x18\x04 \x01(\bR\x04well\"\xcc\x02\n" +
+	"\x04well\x18\x04 \x01(\bR\x04well\"\x86\x03\n" +
 	"\aRecords\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x12:\n" +
 	"\tmanifests\x18\x02 \x03(\v2\x1c.fanout.transfer.v1.ManifestR\tmanifests\x127\n" +
@@ -4561,7 +4611,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\bR\x03end\x12\x16\n" +
 	"\x06pruned\x18\x06 \x01(\x04R\x06pruned\x12\x19\n" +
 	"\x05since\x182 \x01(\x04H\x00R\x05since\x88\x01\x01\x120\n" +
-	"\x06demand\x183 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demandB\b\n" +
+	"\x06demand\x183 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x12\x1e\n" +
+	"\n" +
+	"difference\x184 \x01(\bR\n" +
+	"difference\x12\x18\n" +
+	"\apartial\x185 \x01(\bR\apartialB\b\n" +
 	"\x06_since\"\xec\x03\n" +
 	"\tHeartbeat\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12.\n" +
@@ -4920,17 +4974,19 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.Position)(nil),           // 54: fanout.catalog.v1.Position
 	(*v1.Scope)(nil),              // 55: fanout.catalog.v1.Scope
 	(*v1.ResyncProgress)(nil),     // 56: fanout.catalog.v1.ResyncProgress
-	(*v1.Ancestor)(nil),           // 57: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 58: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 60: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 61: fanout.catalog.v1.Access
-	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 63: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 64: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 65: fanout.catalog.v1.RateOverride
-	(*v1.Member)(nil),             // 66: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 67: fanout.catalog.v1.Change
+	(*v1.Holding)(nil),            // 57: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 58: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 59: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 60: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 62: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 63: fanout.catalog.v1.Access
+	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 65: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 66: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 67: fanout.catalog.v1.RateOverride
+	(*v1.Member)(nil),             // 68: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 69: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	53,  // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
@@ -4942,110 +4998,112 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	55,  // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
 	48,  // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
 	56,  // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	54,  // 9: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	12,  // 10: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	13,  // 11: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	16,  // 12: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	17,  // 13: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	14,  // 14: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	54,  // 15: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	57,  // 16: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	14,  // 17: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	15,  // 18: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	53,  // 19: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	58,  // 20: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	54,  // 21: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	55,  // 22: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	54,  // 23: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	59,  // 24: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	60,  // 25: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	18,  // 26: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	19,  // 27: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	61,  // 28: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	2,   // 29: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	62,  // 30: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	59,  // 31: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	29,  // 32: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	20,  // 33: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	59,  // 34: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	22,  // 35: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	23,  // 36: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	29,  // 37: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	33,  // 38: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	54,  // 39: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	49,  // 40: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	59,  // 41: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	55,  // 42: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	63,  // 43: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	60,  // 44: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	59,  // 45: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	55,  // 46: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	64,  // 47: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	65,  // 48: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	59,  // 49: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	28,  // 50: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	28,  // 51: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	59,  // 52: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	59,  // 53: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	59,  // 54: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	59,  // 55: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	55,  // 56: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	59,  // 57: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	31,  // 58: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	27,  // 59: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	59,  // 60: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	26,  // 61: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	59,  // 62: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	24,  // 63: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	25,  // 64: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	31,  // 65: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	59,  // 66: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	59,  // 67: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	31,  // 68: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	32,  // 69: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	30,  // 70: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	59,  // 71: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	66,  // 72: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21,  // 73: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	35,  // 74: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	50,  // 75: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	37,  // 76: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15,  // 77: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15,  // 78: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18,  // 79: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19,  // 80: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	35,  // 81: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,   // 82: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	67,  // 83: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	40,  // 84: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	53,  // 85: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	51,  // 86: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	52,  // 87: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	44,  // 88: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	41,  // 89: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	45,  // 90: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	66,  // 91: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	42,  // 92: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	46,  // 93: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,   // 94: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	34,  // 95: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	38,  // 96: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,   // 97: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,   // 98: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	41,  // 99: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,   // 100: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11,  // 101: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	36,  // 102: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	39,  // 103: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,   // 104: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,   // 105: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	42,  // 106: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,   // 107: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	101, // [101:108] is the sub-list for method output_type
-	94,  // [94:101] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	57,  // 9: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	58,  // 10: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	54,  // 11: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	12,  // 12: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	13,  // 13: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	16,  // 14: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	17,  // 15: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	14,  // 16: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	54,  // 17: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	59,  // 18: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	14,  // 19: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	15,  // 20: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	53,  // 21: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	60,  // 22: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	54,  // 23: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	55,  // 24: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	54,  // 25: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	61,  // 26: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	62,  // 27: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	18,  // 28: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	19,  // 29: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	63,  // 30: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	2,   // 31: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	64,  // 32: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	61,  // 33: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	29,  // 34: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	20,  // 35: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	61,  // 36: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	22,  // 37: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	23,  // 38: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	29,  // 39: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	33,  // 40: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	54,  // 41: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	49,  // 42: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	61,  // 43: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	55,  // 44: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	65,  // 45: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	62,  // 46: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	61,  // 47: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	55,  // 48: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	66,  // 49: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	67,  // 50: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	61,  // 51: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	28,  // 52: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	28,  // 53: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	61,  // 54: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	61,  // 55: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	61,  // 56: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	61,  // 57: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	55,  // 58: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	61,  // 59: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	31,  // 60: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	27,  // 61: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	61,  // 62: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	26,  // 63: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	61,  // 64: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	24,  // 65: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	25,  // 66: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	31,  // 67: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	61,  // 68: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	61,  // 69: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	31,  // 70: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	32,  // 71: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	30,  // 72: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	61,  // 73: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	68,  // 74: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	21,  // 75: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	35,  // 76: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	50,  // 77: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	37,  // 78: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	15,  // 79: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	15,  // 80: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	18,  // 81: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	19,  // 82: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	35,  // 83: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	2,   // 84: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	69,  // 85: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	40,  // 86: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	53,  // 87: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	51,  // 88: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	52,  // 89: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	44,  // 90: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	41,  // 91: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	45,  // 92: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	68,  // 93: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	42,  // 94: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	46,  // 95: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	8,   // 96: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	34,  // 97: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	38,  // 98: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	3,   // 99: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	5,   // 100: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	41,  // 101: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	0,   // 102: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	11,  // 103: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	36,  // 104: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	39,  // 105: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	4,   // 106: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	7,   // 107: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	42,  // 108: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	1,   // 109: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	103, // [103:110] is the sub-list for method output_type
+	96,  // [96:103] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5062,6 +5120,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachRequest_Ack)(nil),
 		(*AttachRequest_Health)(nil),
 	}
+	file_fanout_tree_v1_tree_proto_msgTypes[9].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{
 		(*AttachResponse_Redirect)(nil),
 		(*AttachResponse_Welcome)(nil),

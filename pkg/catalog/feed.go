@@ -1,0 +1,68 @@
+package catalog
+
+import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+// Feed decides which records a parent sends on one stream to a child. It is not safe for concurrent use.
+type Feed struct {
+	// At is the child's position once it has received everything that was sent.
+	At *catalogv1.Position
+	// Child is what it has then.
+	Child Child
+	// Progress is that of the child's unfinished resync, until Resume has tried it; nil: none.
+	Progress *catalogv1.ResyncProgress
+
+	current *Resync // nil: none
+	before  View    // at which the child was last
+}
+
+// Changes returns the next changes for a child that follows a view, and the position after them. If the child needs
+// a resync instead, ok is false. Call Sent when the records are sent.
+func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
+	records []*catalogv1.Record, reached *catalogv1.Position, ok bool,
+) {
+	if v.partial == nil {
+		records, reached = v.Fill(f.At.GetRevision(), fits)
+		return records, reached, true
+	}
+	if f.At.GetRevision() == v.snap.position.Revision {
+		f.before = v
+	}
+	records, ok = v.update(f.before, f.At.GetRevision(), fits)
+	return records, v.Position(), ok
+}
+
+// Sent notes that the child has all of a view up to a position.
+func (f *Feed) Sent(v View, at *catalogv1.Position) {
+	f.At, f.Progress, f.current, f.Child.Refs = at, nil, nil, nil
+	if f.Child.Holding != nil {
+		f.Child.Holding = v.Holding(at)
+	}
+	if f.before = (View{}); v.partial != nil {
+		f.before = v
+	}
+}
+
+// Resume reports whether there is a resync that a view can continue.
+func (f *Feed) Resume(v View) bool {
+	if f.Progress != nil {
+		f.current, f.Progress = v.ResumeFor(f.Progress, f.Child), nil
+	}
+	if f.current != nil && !f.current.Continues(v) {
+		f.current, f.Child.Refs = nil, nil // it has brought more refs
+	}
+	return f.current != nil
+}
+
+// Begin starts a resync.
+func (f *Feed) Begin(v View, id string) { f.current = v.ResyncFor(id, f.At, f.Child) }
+
+// Next returns the ID and the next part of the resync, which must be sent.
+func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPart) {
+	id, part := f.current.ID, f.current.Next(v, fits)
+	if p := part.Position; part.End {
+		f.Sent(v, p)
+	} else {
+		f.At = &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: ResyncScope(id)}
+	}
+	return id, part
+}

@@ -1,0 +1,280 @@
+package catalog
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/tagfilter"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A group that keeps only some tags, and has no groups below it, holds only the records that it needs. DESIGN.md has
+// the model.
+
+// Partial returns what a partial catalog was received for; nil if the catalog has all records in its scope.
+func (s *Snapshot) Partial() *catalogv1.Partial { return s.partial }
+
+// WantedPartial returns the partial catalog that is enough for this group with a subscription; nil if it needs all
+// records.
+func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
+	if s.founded || s.groupLevel < LifecycleLevel || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
+		return nil
+	}
+	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags()}
+}
+
+// lacksKept reports whether the group's settings ask for tags that its partial catalog may lack.
+func (s *Snapshot) lacksKept() bool {
+	p, keep := s.partial, s.Keep()
+	return p != nil && (!proto.Equal(p.Tags, s.KeepRule().GetTags()) || p.Keep != 0 && (keep == 0 || keep > p.Keep))
+}
+
+// KeptUnder returns the refs that a group with a partial catalog keeps; all refs if p is nil.
+func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
+	if p == nil {
+		return s.Newest(0)
+	}
+	return s.Newest(p.Keep).For(p.Group).Under(&catalogv1.KeepRule{Tags: p.Tags})
+}
+
+// Partial makes a view from [Snapshot.Offer] that of a child with a partial catalog, if p is not nil. The child gets a
+// full one if this group may lack records of the scope.
+func (v View) Partial(p *catalogv1.Partial) View {
+	if v.exact && p != nil {
+		v.partial, v.hash = p, partialHash(v.hash, p)
+	}
+	return v
+}
+
+// IsPartial reports whether the view is that of a child with a partial catalog.
+func (v View) IsPartial() bool { return v.partial != nil }
+
+// partialHash returns the hash of the scope of a partial catalog. An older parent has another, and sends everything.
+func partialHash(scope string, p *catalogv1.Partial) string {
+	if p == nil {
+		return scope
+	}
+	e := encoder{}
+	lists := [][]string{{"fanout partial", scope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
+	for _, r := range p.Tags.GetRules() {
+		lists = append(lists, r.GetRepositories(), r.GetInclude(), r.GetExclude())
+	}
+	e.number(uint64(p.Keep))
+	for _, list := range lists {
+		e.number(uint64(len(list)))
+		for _, text := range list {
+			e.text(text)
+		}
+	}
+	sum := sha256.Sum256(e.Bytes())
+	return hex.EncodeToString(sum[:])
+}
+
+// ValidatePartial checks the description of a partial catalog from outside. It may be nil.
+func ValidatePartial(p *catalogv1.Partial) error {
+	if err := validatePartial(p); err != nil {
+		return err
+	}
+	return nil
+}
+
+func validatePartial(p *catalogv1.Partial) *Refusal {
+	if size := proto.Size(p.GetTags()); size > 2*tagfilter.MaxBytes {
+		return refuse(ErrInvalid, "a filter of tags with %d bytes", size)
+	}
+	return validateText(p.GetGroup())
+}
+
+// recordsIn returns the records of a repository up to the position.
+func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
+	return slices.DeleteFunc(slices.Collect(s.Repository(repo)),
+		func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision })
+}
+
+// needed returns those of the records of a repository that a partial catalog must have: the kept ones, the purges, and
+// those that decide whether another record is kept. Any set of the records that includes these gives the same result,
+// and the same answer to whether one of them is kept.
+func (s *Snapshot) needed(p *catalogv1.Partial, records []*catalogv1.Record) (list []*catalogv1.Record) {
+	if len(records) == 0 {
+		return nil
+	}
+	out, placed := map[string]bool{}, []string(nil)
+	if selects := tagfilter.For(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
+		out, placed = s.KeptUnder(p).leftOut(records, selects)
+	}
+	decides := deciding(records, out)
+	for _, rec := range records {
+		if !Tombstone(rec) && !out[rec.Tag] || IsPurge(rec) || slices.Contains(placed, rec.Tag) || decides(rec) {
+			list = append(list, rec)
+		}
+	}
+	return list
+}
+
+// deciding returns a function that reports whether a record decides about signatures or purges. A signature from the
+// last day of its repository may be an early one. So that day's signatures stay, with all that is known of their
+// images, and so does the last push, which says when the day ends.
+func deciding(records []*catalogv1.Record, out map[string]bool) func(*catalogv1.Record) bool {
+	signatures, images := splitSignatures(records)
+	var last *catalogv1.Record
+	open := map[string]bool{} // short digests
+	for _, rec := range records {
+		for _, d := range rec.GetLifecycle().GetPurged() { // a record that has the image suspends the purge
+			open[shortDigest(d)] = true
+		}
+	}
+	for _, rec := range images {
+		if at := pushedAt(rec); !Tombstone(rec) && (last == nil || at.After(pushedAt(last)) ||
+			at.Equal(pushedAt(last)) && !out[rec.Tag]) { // of equal times, one that is needed anyway
+			last = rec
+		}
+		if out[rec.Tag] {
+			continue
+		}
+		for _, c := range Content(rec) { // another record may list the children of an index
+			digest := shortDigest(c.Descriptor.GetDigest())
+			lists := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
+			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), lists) {
+				open[digest] = true
+			}
+		}
+	}
+	l := &lineage{}
+	if len(signatures) > 0 {
+		l = newLineage(images, out)
+	}
+	for _, rec := range signatures {
+		if l.opaque || !pushedAt(rec).Before(l.latest.Add(-earlyTime)) {
+			open[shortDigest(SignedDigest(rec.Tag))] = true
+		}
+	}
+	return func(rec *catalogv1.Record) bool {
+		return rec == last || len(open) > 0 && slices.ContainsFunc(l.mentions(rec), func(d string) bool { return open[d] })
+	}
+}
+
+// mentions returns the short digests about which a record says something.
+func (l *lineage) mentions(rec *catalogv1.Record) (digests []string) {
+	for _, d := range append(knownDigests(rec), SignedDigest(rec.Tag)) {
+		digests = append(digests, shortDigest(d))
+	}
+	for _, index := range rec.GetLifecycle().GetIndexes() {
+		digests = append(digests, index.GetChildren()...)
+	}
+	for _, c := range Content(rec) {
+		digests = append(digests, l.children[shortDigest(c.Descriptor.GetDigest())]...)
+		for _, r := range c.Referrers {
+			digests = append(digests, shortDigest(r.GetDigest()))
+		}
+	}
+	return digests
+}
+
+// needs returns a function that reports whether a partial catalog at this snapshot's position has a record.
+func (s *Snapshot) needs(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
+	revisions := map[uint64]bool{}
+	for _, rec := range s.needed(p, s.recordsIn(repo)) {
+		revisions[rec.Revision] = true
+	}
+	return func(rec *catalogv1.Record) bool { return revisions[rec.Revision] }
+}
+
+// neverShed returns a function that reports whether a record is needed, whatever else its repository has.
+func neverShed(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
+	selects := tagfilter.For(p.Tags, repo)
+	return func(rec *catalogv1.Record) bool {
+		return IsPurge(rec) || IsPin(rec) || p.Keep == 0 && !Tombstone(rec) &&
+			(selects == nil || IsRelease(rec.Tag) && selects(rec.Tag))
+	}
+}
+
+// changed returns the repositories of the view that have changed after a revision.
+func (v View) changed(after uint64) map[string]bool {
+	repos := map[string]bool{}
+	for p := range since(v.snap.records.byRevision, after) {
+		if repo := p.ref().Repository; p.revision() <= v.snap.position.Revision && (v.all || MatchScope(v.scope, repo)) {
+			repos[repo] = true
+		}
+	}
+	return repos
+}
+
+// update returns the records that bring a partial catalog from a revision to the position of this view, in revision
+// order: all changes, and the older records that these make it need. They must be imported together. If they don't
+// all fit, ok is false, and the child needs a resync. before is an earlier view for the same child, or the zero View.
+func (v View) update(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
+	for rec := range v.Since(after) {
+		if records = append(records, rec); !fits(rec) {
+			return nil, false
+		}
+	}
+	for repo := range v.changed(after) {
+		has := neverShed(v.partial, repo)
+		if before.hash == v.hash && before.snap.position.Revision == after {
+			has = before.snap.needs(v.partial, repo)
+		}
+		for _, rec := range v.snap.needed(v.partial, v.snap.recordsIn(repo)) {
+			if rec.Revision > after || has(rec) {
+				continue
+			}
+			if records = append(records, Within(rec, v.group)); !fits(rec) {
+				return nil, false
+			}
+		}
+	}
+	slices.SortFunc(records, func(a, b *catalogv1.Record) int { return cmp.Compare(a.Revision, b.Revision) })
+	return records, true
+}
+
+// Needless returns the revisions of the live records in a repository that this partial catalog can shed. A repository
+// that has changed after the revision seen has none.
+func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
+	if s.partial == nil || s.resync != "" {
+		return nil
+	}
+	for _, revision := range s.Refs(repo) {
+		if revision > min(seen, s.position.Revision) {
+			return nil
+		}
+	}
+	needs := s.needs(s.partial, repo)
+	for rec := range s.Repository(repo) {
+		if !Tombstone(rec) && !needs(rec) {
+			revisions = append(revisions, rec.Revision)
+		}
+	}
+	return revisions
+}
+
+// shed drops records that a partial catalog does not need. It checks that again, since an import may have come between.
+func (m *Machine) shed(c *catalogv1.Shed) ([]Ref, *Refusal) {
+	now := &Snapshot{state: m.state} // nothing changes until all are checked
+	needless := map[string][]uint64{}
+	var refs []Ref
+	for _, revision := range slices.Compact(slices.Sorted(slices.Values(c.GetRevisions()))) {
+		rec := now.At(revision)
+		if rec == nil {
+			continue
+		}
+		list, ok := needless[rec.Repository]
+		if !ok {
+			list = now.Needless(rec.Repository, c.GetSeen())
+			slices.Sort(list)
+			needless[rec.Repository] = list
+		}
+		if _, ok := slices.BinarySearch(list, revision); ok {
+			refs = append(refs, RefOf(rec))
+		}
+	}
+	if len(refs) == 0 {
+		return nil, refuse(ErrUnchanged, "the catalog needs all of these records")
+	}
+	for _, ref := range refs {
+		m.records.drop(ref)
+	}
+	return refs, nil
+}

@@ -1,0 +1,51 @@
+package tree
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// wantedPartial returns the partial catalog that this group asks its parent for; nil if it needs all records.
+func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
+	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.cfg.Settings, snap.Settings()).GetSubscribe())
+}
+
+// awaitLevel lets a new group that keeps few tags raise its feature level before it attaches. Otherwise its parent would
+// begin to send all records. The level stays low while a member is old or has never answered, so the wait is bounded.
+func (a *attachClient) awaitLevel() {
+	n := a.l.n
+	if sub := n.cfg.Settings.GetSubscribe(); sub.GetKeep() == 0 && sub.GetTags() == nil {
+		return
+	}
+	changed, stop := n.fsm.changed.Watch()
+	defer stop()
+	timeout := time.After(n.cfg.Timeouts.Call)
+	for snap := n.Catalog(); snap.Position().GetEpoch() == "" && snap.Level() < n.level; snap = n.Catalog() {
+		select {
+		case <-changed:
+		case <-timeout:
+			return
+		case <-a.l.ctx.Done():
+			return
+		}
+	}
+}
+
+// mayBeFarBehind reports whether the changes since a group's position may be many, or no longer complete. Then it
+// pays to tell the parent which refs the group has.
+func mayBeFarBehind(snap *catalog.Snapshot) bool {
+	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
+		return true
+	}
+	// The position may be that of a change outside of the scope, so a few before it count, too.
+	at := snap.Position().GetRevision()
+	for rec := range snap.Since(at - min(at, 1000)) {
+		if time.Since(rec.GetPublishedAt().AsTime()) < 24*time.Hour {
+			return false
+		}
+	}
+	return true
+}
