@@ -53,6 +53,9 @@ func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
 // resume queues what the stored bookmark leaves to do, and returns the revision after which all records must be read.
 func (f *Follower) resume(snap *catalog.Snapshot) uint64 {
 	if !f.usesBookmark(snap) {
+		if f.Config.Mode == config.ModeShadow { // states are forgotten there, so the bookmark would become false
+			_ = f.Store.PutValue(bookmarkKey, nil) // at worst, the sweep finds those refs
+		}
 		return 0
 	}
 	var b bookmark

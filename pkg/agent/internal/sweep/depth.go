@@ -40,8 +40,7 @@ const (
 func (s *Sweeper) choose(neverSwept bool) {
 	snap := s.Desired.Catalog()
 	s.large = max(snap.Len(), s.share.Tags) > s.Desired.Few
-	trusted := !neverSwept && s.Baseline.HasMarker() && s.Config.Mode != config.ModeShadow &&
-		s.Baseline.DistrustNow().Losses == s.stored.Losses
+	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.DistrustNow().Losses == s.stored.Losses
 	if s.depth == whole && s.large && trusted {
 		s.depth = quick
 	}
@@ -202,7 +201,7 @@ const progressKey = "sweep"
 
 // progress is what a restart must not forget.
 type progress struct {
-	// Losses is the number of the last loss of the registry after which all tags were compared.
+	// Losses is the number of the last loss of the registry after which all tags were compared; -1: none.
 	Losses int
 	Round  round
 }
@@ -212,7 +211,11 @@ func (s *Sweeper) load() {
 		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
 		s.stored = progress{}
 	}
-	s.share.round = s.stored.Round
+	if s.share.round = s.stored.Round; s.Config.Mode == config.ModeShadow {
+		s.stored.Losses = -1 // others change the registry, and the marker stays as it is
+		s.save()
+	}
+	s.losses = s.stored.Losses
 }
 
 func (s *Sweeper) save() {

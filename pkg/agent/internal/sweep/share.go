@@ -17,7 +17,8 @@ const (
 // sweep still lists all tags, so new and missing ones are found at once. Only a tag that moved without a
 // notification is found later, when its turn comes.
 type share struct {
-	most int // tags that a sweep asks for at most
+	most int  // tags that a sweep asks for at most
+	all  bool // this sweep asks for all tags, however many
 	round
 }
 
@@ -42,14 +43,18 @@ func (r *share) begin(whole bool) {
 			r.Parts = uint32(max(1, (r.Tags+r.most-1)/r.most)) //nolint:gosec // no registry has so many tags
 		}
 	}
-	r.Tags = 0
+	r.Tags, r.all = 0, whole
 }
+
+// outgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
+// Then it asks for no more of them, and a new round begins.
+func (r *share) outgrown() bool { return !r.all && r.Tags > 2*r.most*int(max(r.Parts, 1)) }
 
 // has reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
 // turn together unless they are many, since their stored states lie together on the disk.
 func (r *share) has(ref catalog.Ref, tags int) bool {
-	if r.Parts <= 1 {
-		return true
+	if r.Parts <= 1 || r.outgrown() {
+		return !r.outgrown()
 	}
 	name := ref.Repository
 	if tags > r.most/10 {
@@ -60,7 +65,9 @@ func (r *share) has(ref catalog.Ref, tags int) bool {
 
 // end ends a sweep that the registry answered.
 func (r *share) end() {
-	if r.Part++; r.Part >= r.Parts {
+	if r.outgrown() {
+		r.Part = 0
+	} else if r.Part++; r.Part >= r.Parts {
 		r.Part, r.Since = 0, r.Began
 		r.Number++
 	}

@@ -18,11 +18,10 @@ func TestShare(t *testing.T) {
 		asked := map[int]bool{}
 		r.begin(whole)
 		for i := range tags {
-			if r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}, tags) {
+			if r.Tags++; r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}, tags) {
 				asked[i] = true
 			}
 		}
-		r.Tags = tags
 		r.end()
 		return asked
 	}
@@ -52,6 +51,13 @@ func TestShare(t *testing.T) {
 	sweep(false)
 	if n := len(sweep(true)); n != tags {
 		t.Errorf("an urgent sweep within a round asked for %d tags", n)
+	}
+	r = newShare(150 * time.Second)
+	if n := len(sweep(false)); n > 2*r.most || !r.Since.IsZero() {
+		t.Errorf("a sweep that expected no tags asked for %d, and all count as asked for since %v", n, r.Since)
+	}
+	if n := len(sweep(false)); n > r.most || n < r.most/2 {
+		t.Errorf("the sweep after it asked for %d tags", n)
 	}
 }
 

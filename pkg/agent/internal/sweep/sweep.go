@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -317,7 +318,7 @@ func (s *Sweeper) Begin(urgent bool) {
 
 // end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
 func (s *Sweeper) end(revision uint64, losses int) {
-	if s.swept = revision; s.depth == whole {
+	if s.swept = revision; s.depth == whole && s.Config.Mode != config.ModeShadow {
 		s.losses = losses
 	}
 	if s.depth != quick {
