@@ -340,8 +340,7 @@ func upload(ctx context.Context, c *client.Client, r io.Reader) (*adminv1.Restor
 
 // partOnly describes which part of the catalog was saved, or returns "" if it is complete.
 func partOnly(saved *catalog.Snapshot) string {
-	everything := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
-	if saved.Founded() || saved.Position().GetScope() == catalog.ScopeHash("", nil, everything) {
+	if saved.Whole() {
 		return ""
 	}
 	var subs []string

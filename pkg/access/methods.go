@@ -56,7 +56,8 @@ var Methods = map[string]Method{
 	treeService + "Vouch":    {Agents: Members},
 	treeService + "Identify": {Agents: Members | Below},
 
-	treeService + "GetRecords": {Agents: Members | Below},
+	treeService + "GetRecords":    {Agents: Members | Below},
+	treeService + "GetTombstones": {Agents: Below},
 
 	transferService + "Fetch":       {Agents: Members | Below | Above},
 	transferService + "FindMissing": {Agents: Members | Below | Above},

@@ -33,6 +33,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -64,6 +65,7 @@ type spec struct {
 	fake        bool   // its registry takes faults, has a login, and sends no notifications
 	harbor      bool   // with fake: the registry is a Harbor
 	webhooks    bool   // with harbor: it sends webhooks
+	timeouts    tree.Timeouts
 }
 
 type site struct {
@@ -220,7 +222,7 @@ func (s *site) start() {
 	must(s.t, err)
 	s.kill = s.spawn(func(e *env.Env) (runner, error) {
 		logger := slog.New(slog.NewJSONHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		return agent.New(cfg, agent.Options{Version: "test", Env: e, Logger: logger})
+		return agent.New(cfg, agent.Options{Version: "test", Env: e, Logger: logger, Timeouts: s.timeouts})
 	})
 }
 

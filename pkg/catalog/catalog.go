@@ -138,6 +138,7 @@ type state struct {
 	wasComplete bool               // the group had all of demand and partial when the current resync began
 	difference  bool               // the current resync leaves that out
 	pruned      uint64             // revision up to which tombstones were dropped
+	prunedEarly uint64             // up to which some were dropped that not every site had applied
 	accepted    string             // epoch that the next resync may bring in place of the current one
 	replacing   bool               // the current resync brings the accepted epoch
 	restoring   string             // ID of the current restore
@@ -272,7 +273,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_ForgetGroup:
 		m.groups.Delete(&catalogv1.Group{Path: k.ForgetGroup.GetPath()})
 	case *catalogv1.Change_Prune:
-		refs, err = m.prune(k.Prune.GetThrough())
+		refs, err = m.prune(k.Prune.GetThrough(), k.Prune.GetEarly())
 	case *catalogv1.Change_NoteConflict:
 		err = m.noteConflict(k.NoteConflict)
 	case *catalogv1.Change_SettleConflict:

@@ -129,7 +129,7 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	m.resync, m.resyncSeen, m.progress, m.served = "", newSeen(), nil, nil
 	m.partial, m.wasComplete, m.difference = proto.CloneOf(im.Partial), false, false
 	if m.replacing {
-		m.accepted, m.replacing, m.pruned = "", false, 0
+		m.accepted, m.replacing, m.pruned, m.prunedEarly = "", false, 0, 0
 	}
 	m.pruned = max(m.pruned, min(im.Pruned, im.Position.Revision))
 	m.moveTo(proto.CloneOf(im.Position))
@@ -283,7 +283,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 }
 
 // prune removes tombstones up to a revision, except recent purges.
-func (m *Machine) prune(through uint64) ([]Ref, *Refusal) {
+func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	switch {
 	case m.position.Epoch == "" || m.resync != "":
 		return nil, refuse(ErrNoEpoch, "the catalog is incomplete and can't be pruned")
@@ -305,6 +305,8 @@ func (m *Machine) prune(through uint64) ([]Ref, *Refusal) {
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}
-	m.pruned = through
+	if m.pruned = through; early && m.level >= LifecycleLevel {
+		m.prunedEarly = through
+	}
 	return refs, nil
 }

@@ -56,6 +56,9 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.ancestors[i] = proto.CloneOf(a)
 	}
 	m.founded, m.restoring, m.pruned = true, "", min(r.Pruned, saved.Revision)
+	if m.level >= LifecycleLevel {
+		m.prunedEarly = min(r.PrunedEarly, m.pruned)
+	}
 	m.moveTo(&catalogv1.Position{Epoch: r.Epoch, Revision: saved.Revision, Sum: saved.Sum})
 	if len(r.Policies) > 0 { // otherwise the policies that an operator has already set stay
 		m.policies = copyPolicies(r.Policies)

@@ -65,6 +65,21 @@ func (s *Snapshot) Demand() *catalogv1.Scope { return s.demand }
 // Pruned returns the revision up to which tombstones were removed.
 func (s *Snapshot) Pruned() uint64 { return s.pruned }
 
+// PrunedEarly returns the revision of this group's last prune that did not wait for every site; 0: there was none.
+func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
+
+// Whole reports whether the catalog has all records of headquarters, up to its position.
+func (s *Snapshot) Whole() bool {
+	all := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}}
+	return s.founded || s.position.Scope == scopeHash("", all)
+}
+
+// NeverLostRecords reports whether a ref that was published and has no record at headquarters must have been deleted.
+// That is not so after headquarters was restored from a part of the catalog.
+func (s *Snapshot) NeverLostRecords() bool {
+	return !slices.ContainsFunc(s.ancestors, func(a *catalogv1.Ancestor) bool { return !a.GetWhole() })
+}
+
 // Members returns the members of the group ordered by site, without those that were removed.
 func (s *Snapshot) Members() []*catalogv1.Member {
 	if !slices.ContainsFunc(s.members, (*catalogv1.Member).GetRemoved) {

@@ -56,7 +56,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Level: s.groupLevel, Progress: s.progress, Served: s.served,
 		Access: s.access, Tokens: s.tokens, Plans: s.plans, Archived: lastArchived(s.archived, maxArchiveSaved),
 		Released: s.released, Undone: s.undone, RateOverride: s.rateOverride,
-		Partial: s.partial, WasComplete: s.wasComplete, Difference: s.difference,
+		Partial: s.partial, WasComplete: s.wasComplete, Difference: s.difference, PrunedEarly: s.prunedEarly,
 	}
 	if s.groupLevel > 0 {
 		header.Format = leveledFormat
@@ -334,7 +334,7 @@ func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
 	m.ancestors, m.founded, m.resync = h.Ancestors, h.Founded, h.Resync
 	m.demand, m.pruned, m.accepted, m.replacing, m.restoring = h.Demand, h.Pruned, h.Accepted, h.Replacing,
 		h.Restoring
-	m.groupLevel = h.Level
+	m.groupLevel, m.prunedEarly = h.Level, h.PrunedEarly
 	m.position = p
 	if len(p.Sum) == sumSize {
 		m.moveTo(p)

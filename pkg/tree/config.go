@@ -163,6 +163,8 @@ type Timeouts struct {
 	Newest time.Duration
 	// Tombstone is the minimum time for which a tombstone is kept: TombstoneAge.
 	Tombstone time.Duration
+	// Absence is the maximum, for groups and members that stay away: a year.
+	Absence time.Duration
 }
 
 func (t Timeouts) withDefaults() Timeouts {
@@ -176,7 +178,7 @@ func (t Timeouts) withDefaults() Timeouts {
 		{&t.Probe, 15 * time.Second}, {&t.Settle, 200 * time.Millisecond},
 		{&t.Demand, time.Second}, {&t.Grace, 20 * time.Second}, {&t.Tombstone, TombstoneAge},
 		{&t.Gone, 24 * time.Hour}, {&t.Newcomer, 10 * time.Minute}, {&t.Checksum, 10 * time.Minute},
-		{&t.Newest, 10 * time.Minute},
+		{&t.Newest, 10 * time.Minute}, {&t.Absence, 365 * 24 * time.Hour},
 	} {
 		if *d.value <= 0 {
 			*d.value = d.def

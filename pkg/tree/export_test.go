@@ -82,7 +82,13 @@ func (n *Node) BeginRestore(ctx context.Context, saved *catalog.Snapshot) (parts
 
 // PrunableAt returns the revision up to which tombstones could be dropped at a time.
 func (n *Node) PrunableAt(now time.Time) uint64 {
-	return n.leadership.Load().prunable(n.Catalog(), now)
+	return n.PruneAt(now, maxWaiting).GetThrough()
+}
+
+// PruneAt returns the prune that would be due at a time, if only some tombstones may wait.
+func (n *Node) PruneAt(now time.Time, limit int) *catalogv1.Prune {
+	prune, _ := n.leadership.Load().prunable(n.Catalog(), now, limit)
+	return prune
 }
 
 // TakeSnapshot makes raft take a snapshot.

@@ -56,10 +56,9 @@ type leadership struct {
 	demandLock chan struct{}
 	// refused changes by changeKey; used by reconcile only.
 	refused map[string]bool
-	// pruneChecked is when tombstones were last checked, and pruneThrough the revision up to which they can
-	// be dropped; used by reconcile only.
-	pruneChecked time.Time
-	pruneThrough uint64
+	// pruneNext is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
+	pruneNext time.Time
+	prune     *catalogv1.Prune
 
 	mu        sync.Mutex
 	followers map[string]*follower

@@ -170,10 +170,11 @@ func restoreParts(saved *catalog.Snapshot, group, id, epoch string) []*catalogv1
 	}
 	at := saved.Position()
 	part.Policies, part.Freeze = saved.Policies(), freezeOf(saved, group)
-	part.Released = saved.AllReleased()
+	part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
 	part.End, part.Epoch, part.Pruned = true, epoch, saved.Pruned()
 	part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
 		Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
+		Whole:    saved.Whole(),
 	})
 	return append(parts, restoreChange(part))
 }

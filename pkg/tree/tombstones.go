@@ -6,43 +6,48 @@ import (
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 const (
 	// TombstoneAge is the minimum time for which a tombstone is kept. During it, a deletion can be undone.
 	TombstoneAge = 7 * 24 * time.Hour
-	// tombstoneYear is the maximum, for groups and members that stay away.
-	tombstoneYear = 365 * 24 * time.Hour
+	// maxWaiting bounds the tombstones that are old enough, and wait only for groups and members that are away.
+	maxWaiting = 50_000
+	// pruneCheckEach is the time between two checks for each record that a check reads.
+	pruneCheckEach = 10 * time.Millisecond
 )
 
-// prunableNow checks from time to time which tombstones can be dropped, since the check reads the whole
-// catalog.
-func (l *leadership) prunableNow(snap *catalog.Snapshot) uint64 {
-	if now := time.Now(); now.Sub(l.pruneChecked) >= min(time.Minute, l.n.cfg.Timeouts.Tombstone) {
-		l.pruneChecked, l.pruneThrough = now, l.prunable(snap, now)
+// prunableNow checks from time to time which tombstones can be dropped. It returns nil if there are none.
+func (l *leadership) prunableNow(snap *catalog.Snapshot) *catalogv1.Prune {
+	if now := time.Now(); !now.Before(l.pruneNext) {
+		var read int
+		l.prune, read = l.prunable(snap, now, maxWaiting)
+		l.pruneNext = now.Add(max(min(time.Minute, l.n.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckEach))
 	}
-	if l.pruneThrough <= snap.Pruned() {
-		return 0
+	if l.prune.GetThrough() <= snap.Pruned() {
+		return nil
 	}
-	return l.pruneThrough
+	return l.prune
 }
 
-// prunable returns the revision up to which tombstones can be dropped; 0 if there are none. A tombstone can
-// be dropped when it is old enough, every group below has passed it, and every member's registry has applied
-// it; or when it is a year old. The revision is as low as possible, since a group below that has not reached
-// it needs a full resync.
-func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
+// prunable returns the prune that is due, or nil, and how many records it has read. A tombstone can be dropped when it
+// is old enough, every group below has passed it, and every member's registry has applied it. It is dropped early when
+// it is a year old, or when more than limit wait: see Tombstones. The revision is as low as possible, since a group
+// below that has not reached it needs a full resync.
+func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, read int) {
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
-		return 0
+		return nil, 0
 	}
-	passed := l.passed(snap)
-	last, needless := uint64(0), passed
+	passed, current := l.passed(snap), snap.Level() >= catalog.LifecycleLevel
+	var old []uint64 // of which the first are due
+	due, needless := 0, passed
 	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
-	for rec := range snap.Since(0) {
-		if rec.Revision > snap.Position().GetRevision() {
+	for rec := range snap.Marked() {
+		if read++; rec.Revision > snap.Position().GetRevision() {
 			break
 		}
-		if !catalog.Tombstone(rec) || snap.Level() >= catalog.LifecycleLevel && catalog.StillPurges(rec, now) {
+		if !catalog.Tombstone(rec) || current && catalog.StillPurges(rec, now) {
 			continue
 		}
 		age := now.Sub(rec.GetPublishedAt().AsTime())
@@ -50,17 +55,26 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time) uint64 {
 		if catalog.Optional(rec) { // no site has the image, so there is nothing to undo
 			young = age < min(least, snap.HoldTime())
 		}
-		if young || rec.Revision > passed && age < tombstoneYear {
+		if young {
 			needless = min(needless, rec.Revision-1)
 			break
 		}
-		last = rec.Revision
+		if due == len(old) && (rec.Revision <= passed || age >= l.n.cfg.Timeouts.Absence) {
+			due++
+		}
+		old = append(old, rec.Revision)
 	}
-	if last == 0 {
-		return 0
+	if current && snap.NeverLostRecords() {
+		due = max(due, len(old)-limit)
+	}
+	if due == 0 {
+		return nil, read
+	}
+	if due < len(old) {
+		needless = min(needless, old[due]-1)
 	}
 	// Tombstones that a resync kept are before the last prune. They go with a prune that ends just after it.
-	return max(last, min(needless, snap.Pruned()+1))
+	return &catalogv1.Prune{Through: max(old[due-1], min(needless, snap.Pruned()+1)), Early: current && old[due-1] > passed}, read
 }
 
 // passed returns the revision that every group below, and every member's registry, is known to have reached.

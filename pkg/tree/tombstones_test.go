@@ -1,11 +1,18 @@
 package tree_test
 
 import (
+	"errors"
+	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -128,5 +135,53 @@ func TestTombstones_DropsNoMoreThanNeeded(t *testing.T) {
 	})
 	if n := hq[0].node.PrunableAt(time.Now().Add(tree.TombstoneAge + time.Hour)); n != gone {
 		t.Errorf("tombstones up to %d would go, want %d", n, gone)
+	}
+}
+
+// TestTombstones_Bounded: tombstones that wait for absent sites are pruned beyond a limit. Then headquarters confirms
+// those deletions with its signature, and nothing else.
+func TestTombstones_Bounded(t *testing.T) {
+	t.Parallel()
+	file := &keyFile{}
+	file.write(t, 1, 'k')
+	hq, gd, sz := signedFabric(t, file)
+	var altered atomic.Bool
+	gd.alters = func(m proto.Message) {
+		if m, ok := m.(*treev1.GetTombstonesResponse); ok && altered.Load() {
+			m.Tombstones[0].Tag = "stays"
+		}
+	}
+	hq.f.start("hq-a", "gd-a", "sz-a")
+	founded(t, hq)
+	delivered := map[catalog.Ref]uint64{{Repository: "app", Tag: "stays"}: hq.publish("app", "stays", "x")}
+	var last uint64
+	for i := range 10 {
+		delivered[catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}] = hq.publish("app", fmt.Sprint(i), "x")
+		last = hq.unpublish("app", fmt.Sprint(i))
+	}
+	until(t, "the city verifies", func() bool {
+		_, known := gd.node.Catalog().Group("hq/gd/sz")
+		return known && sz.position().GetRevision() == last && sz.check("app", "stays") == nil
+	})
+	confirms := func(want int) {
+		t.Helper()
+		if list, err := sz.node.Tombstones(t.Context(), delivered); len(list) != want || err != nil {
+			t.Errorf("headquarters confirms %d deletions (%v), want %d", len(list), err, want)
+		}
+	}
+	confirms(0) // no site can have missed one
+
+	later := time.Now().Add(tree.TombstoneAge + time.Hour) // no registry has reported, so all wait
+	prune := hq.node.PruneAt(later, 3)
+	if all := hq.node.PruneAt(later, 10); all != nil || prune.GetThrough() != last-6 || !prune.GetEarly() {
+		t.Fatalf("due are %v within the limit, and %v beyond it", all, prune)
+	}
+	if _, err := hq.node.Propose(t.Context(), "test", &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}}); err != nil {
+		t.Fatal(err)
+	}
+	confirms(7)
+	altered.Store(true)
+	if _, err := sz.node.Tombstones(t.Context(), delivered); !errors.Is(err, trust.ErrForged) {
+		t.Errorf("an answer that was changed on its way: %v", err)
 	}
 }

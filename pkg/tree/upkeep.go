@@ -136,9 +136,8 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 	if c := l.raiseLevel(snap); c != nil {
 		changes = append(changes, c)
 	}
-	if through := l.prunableNow(snap); through > 0 {
-		changes = append(changes, &catalogv1.Change{
-			Kind: &catalogv1.Change_Prune{Prune: &catalogv1.Prune{Through: through}}})
+	if prune := l.prunableNow(snap); prune != nil {
+		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
 	return append(changes, l.groupChanges(snap, maxBatch-len(changes))...)
 }

@@ -25,10 +25,17 @@ func (v *View) Project(raw *catalogv1.Record) *catalogv1.Record {
 func (v *View) Record(ref catalog.Ref) (raw, rec *catalogv1.Record) {
 	raw, ok := v.Catalog().Get(ref)
 	if !ok {
-		return nil, nil
+		if missed := v.missed.Load(); missed != nil {
+			raw = (*missed)[ref]
+		}
+		return raw, raw
 	}
 	return raw, v.Project(raw)
 }
+
+// SetMissed sets the tombstones that the catalog has pruned before this site applied them. Record returns them for refs
+// without a record. The map must not be modified any more.
+func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) { v.missed.Store(&tombstones) }
 
 // IsIndex reports whether the target of a record is an index, with an image for each platform.
 func IsIndex(rec *catalogv1.Record) bool {

@@ -6,6 +6,7 @@ package desired
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -26,6 +27,7 @@ type View struct {
 
 	config   *config.Config
 	shadow   shadow
+	missed   atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
 	currents byRepository[Current]
 	naming   byRepository[map[string][]*catalogv1.Record]
 

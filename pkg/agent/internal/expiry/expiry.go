@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
@@ -37,6 +38,7 @@ type Node interface {
 	Watch() (changed <-chan struct{}, stop func())
 	IsRoot() bool
 	Tunnels() []tree.Tunnel
+	Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64) ([]*catalogv1.Record, error)
 	ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error)
 }
 
@@ -44,7 +46,9 @@ type Node interface {
 type Collector struct {
 	Config   *config.Config
 	Node     Node
+	Desired  *desired.View
 	Refs     *refs.Table
+	Queue    *work.Queue
 	Registry *local.Registry // nil at a witness
 	Store    naming.Store
 	Names    *naming.Names
@@ -69,6 +73,9 @@ func (c *Collector) Run(ctx context.Context) {
 		parts.Go(func() { c.watch(ctx) })
 	} else {
 		parts.Go(func() { c.keepPartial(ctx) })
+		if c.Registry != nil {
+			parts.Go(func() { c.applyMissed(ctx) })
+		}
 	}
 	// The first round comes soon, since an agent may be restarted more often than the rounds are.
 	for wait := c.Config.Sweep.Interval; work.Sleep(ctx, wait); {

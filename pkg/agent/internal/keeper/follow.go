@@ -76,7 +76,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		freezes.update(f, snap)
 		f.Refs.Unpark(refs.UntilRolloutEnds, func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil })
 		pos := snap.Position()
-		replaced := pos.GetEpoch() != epoch || pos.GetScope() != scope
+		replaced := pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned()
 		if replaced {
 			// Records with old revisions may be new here, so all are read.
 			epoch, scope, seen, read = pos.GetEpoch(), pos.GetScope(), 0, 0

@@ -720,7 +720,9 @@ func (x *Position) GetScope() string {
 type Ancestor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// position is the last position in the earlier epoch. Its scope is empty.
-	Position      *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
+	Position *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
+	// whole means that the next epoch began with all records of this one. Feature level 5.
+	Whole         bool `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -760,6 +762,13 @@ func (x *Ancestor) GetPosition() *Position {
 		return x.Position
 	}
 	return nil
+}
+
+func (x *Ancestor) GetWhole() bool {
+	if x != nil {
+		return x.Whole
+	}
+	return false
 }
 
 // Subscription selects repositories.
@@ -3601,7 +3610,9 @@ func (x *ForgetGroup) GetPath() string {
 type Prune struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// through is the last revision whose tombstone is dropped.
-	Through       uint64 `protobuf:"varint,1,opt,name=through,proto3" json:"through,omitempty"`
+	Through uint64 `protobuf:"varint,1,opt,name=through,proto3" json:"through,omitempty"`
+	// early means that a member or a group below may not have applied these tombstones. Feature level 5.
+	Early         bool `protobuf:"varint,2,opt,name=early,proto3" json:"early,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3641,6 +3652,13 @@ func (x *Prune) GetThrough() uint64 {
 		return x.Through
 	}
 	return 0
+}
+
+func (x *Prune) GetEarly() bool {
+	if x != nil {
+		return x.Early
+	}
+	return false
 }
 
 // Conflict is a push at headquarters that lost against another push of the same ref, and that no operator has
@@ -4310,7 +4328,9 @@ type RestoreCatalog struct {
 	// freeze is the freeze of headquarters' own group. It is set in the last part. Absent: none.
 	Freeze *Freeze `protobuf:"bytes,11,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// released are the release files that were applied. They are set in the last part. Feature level 3.
-	Released      []*Released `protobuf:"bytes,20,rep,name=released,proto3" json:"released,omitempty"`
+	Released []*Released `protobuf:"bytes,20,rep,name=released,proto3" json:"released,omitempty"`
+	// pruned_early is the revision of the last early prune. It is set in the last part. Feature level 5.
+	PrunedEarly   uint64 `protobuf:"varint,40,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4427,6 +4447,13 @@ func (x *RestoreCatalog) GetReleased() []*Released {
 		return x.Released
 	}
 	return nil
+}
+
+func (x *RestoreCatalog) GetPrunedEarly() uint64 {
+	if x != nil {
+		return x.PrunedEarly
+	}
+	return 0
 }
 
 // SnapshotItem is one message of a snapshot. A snapshot is a stream of delimited messages: a header, then the
@@ -4717,7 +4744,9 @@ type SnapshotHeader struct {
 	// Feature level 5.
 	WasComplete bool `protobuf:"varint,111,opt,name=was_complete,json=wasComplete,proto3" json:"was_complete,omitempty"`
 	// difference means that the current resync is a difference. Feature level 5.
-	Difference    bool `protobuf:"varint,112,opt,name=difference,proto3" json:"difference,omitempty"`
+	Difference bool `protobuf:"varint,112,opt,name=difference,proto3" json:"difference,omitempty"`
+	// pruned_early is the revision of the last early prune. Feature level 5.
+	PrunedEarly   uint64 `protobuf:"varint,113,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4946,6 +4975,13 @@ func (x *SnapshotHeader) GetDifference() bool {
 		return x.Difference
 	}
 	return false
+}
+
+func (x *SnapshotHeader) GetPrunedEarly() uint64 {
+	if x != nil {
+		return x.PrunedEarly
+	}
+	return 0
 }
 
 // ResyncSeen lists refs that the current resync has sent so far.
@@ -8453,9 +8489,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\fR\x03sum\x12\x14\n" +
-	"\x05scope\x18\x04 \x01(\tR\x05scope\"C\n" +
+	"\x05scope\x18\x04 \x01(\tR\x05scope\"Y\n" +
 	"\bAncestor\x127\n" +
-	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\"\x92\x01\n" +
+	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12\x14\n" +
+	"\x05whole\x18\x02 \x01(\bR\x05whole\"\x92\x01\n" +
 	"\fSubscription\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x12\n" +
@@ -8661,9 +8698,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetGroup\x12.\n" +
 	"\x05group\x18\x01 \x01(\v2\x18.fanout.catalog.v1.GroupR\x05group\"!\n" +
 	"\vForgetGroup\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\"!\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\"7\n" +
 	"\x05Prune\x12\x18\n" +
-	"\athrough\x18\x01 \x01(\x04R\athrough\"\xf7\x03\n" +
+	"\athrough\x18\x01 \x01(\x04R\athrough\x12\x14\n" +
+	"\x05early\x18\x02 \x01(\bR\x05early\"\xf7\x03\n" +
 	"\bConflict\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -8720,7 +8758,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04site\x18\x03 \x01(\tR\x04site\x12\x18\n" +
 	"\arestore\x18\x04 \x01(\bR\arestore\"#\n" +
 	"\vAcceptEpoch\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xf3\x03\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x96\x04\n" +
 	"\x0eRestoreCatalog\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\arecords\x18\x02 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x120\n" +
@@ -8734,7 +8772,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bpolicies\x18\n" +
 	" \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x121\n" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
-	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\"\xe1\x04\n" +
+	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
+	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\xe1\x04\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -8747,7 +8786,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bdeletion\x18\b \x01(\v2\x1b.fanout.catalog.v1.DeletionH\x00R\bdeletion\x126\n" +
 	"\arollout\x18\x14 \x01(\v2\x1a.fanout.catalog.v1.RolloutH\x00R\arollout\x12@\n" +
 	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchivedB\x06\n" +
-	"\x04kind\"\xa0\n" +
+	"\x04kind\"\xc3\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x127\n" +
@@ -8780,7 +8819,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fwas_complete\x18o \x01(\bR\vwasComplete\x12\x1e\n" +
 	"\n" +
 	"difference\x18p \x01(\bR\n" +
-	"difference\" \n" +
+	"difference\x12!\n" +
+	"\fpruned_early\x18q \x01(\x04R\vprunedEarly\" \n" +
 	"\n" +
 	"ResyncSeen\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\"?\n" +

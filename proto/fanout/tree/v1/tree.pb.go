@@ -28,6 +28,135 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// GetTombstonesRequest names refs that have no record in the catalog of a group.
+type GetTombstonesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the caller's group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// site is the calling site.
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// epoch is the epoch of the catalog.
+	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// refs have the form REPOSITORY:TAG; at most 500.
+	Refs          []string `protobuf:"bytes,4,rep,name=refs,proto3" json:"refs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetTombstonesRequest) Reset() {
+	*x = GetTombstonesRequest{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetTombstonesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetTombstonesRequest) ProtoMessage() {}
+
+func (x *GetTombstonesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetTombstonesRequest.ProtoReflect.Descriptor instead.
+func (*GetTombstonesRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *GetTombstonesRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *GetTombstonesRequest) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *GetTombstonesRequest) GetEpoch() string {
+	if x != nil {
+		return x.Epoch
+	}
+	return ""
+}
+
+func (x *GetTombstonesRequest) GetRefs() []string {
+	if x != nil {
+		return x.Refs
+	}
+	return nil
+}
+
+// GetTombstonesResponse has the answer of headquarters.
+type GetTombstonesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// tombstones are those of the refs that are deleted and in the caller's demand, signed like all records. One that
+	// stands for a pruned tombstone has no target, and has the revision of headquarters' last prune.
+	Tombstones []*v1.Record `protobuf:"bytes,1,rep,name=tombstones,proto3" json:"tombstones,omitempty"`
+	// pruned_early is the highest revision of an early prune in the groups that the question has passed.
+	PrunedEarly   uint64 `protobuf:"varint,2,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetTombstonesResponse) Reset() {
+	*x = GetTombstonesResponse{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetTombstonesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetTombstonesResponse) ProtoMessage() {}
+
+func (x *GetTombstonesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetTombstonesResponse.ProtoReflect.Descriptor instead.
+func (*GetTombstonesResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *GetTombstonesResponse) GetTombstones() []*v1.Record {
+	if x != nil {
+		return x.Tombstones
+	}
+	return nil
+}
+
+func (x *GetTombstonesResponse) GetPrunedEarly() uint64 {
+	if x != nil {
+		return x.PrunedEarly
+	}
+	return 0
+}
+
 // GetRecordsRequest names records that the caller's group can't verify.
 type GetRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -43,7 +172,7 @@ type GetRecordsRequest struct {
 
 func (x *GetRecordsRequest) Reset() {
 	*x = GetRecordsRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -55,7 +184,7 @@ func (x *GetRecordsRequest) String() string {
 func (*GetRecordsRequest) ProtoMessage() {}
 
 func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -68,7 +197,7 @@ func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{0}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GetRecordsRequest) GetGroup() string {
@@ -105,7 +234,7 @@ type GetRecordsResponse struct {
 
 func (x *GetRecordsResponse) Reset() {
 	*x = GetRecordsResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -117,7 +246,7 @@ func (x *GetRecordsResponse) String() string {
 func (*GetRecordsResponse) ProtoMessage() {}
 
 func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -130,7 +259,7 @@ func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsResponse.ProtoReflect.Descriptor instead.
 func (*GetRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{1}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetRecordsResponse) GetRecords() []*v1.Record {
@@ -160,7 +289,7 @@ type Trust struct {
 
 func (x *Trust) Reset() {
 	*x = Trust{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -172,7 +301,7 @@ func (x *Trust) String() string {
 func (*Trust) ProtoMessage() {}
 
 func (x *Trust) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -185,7 +314,7 @@ func (x *Trust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trust.ProtoReflect.Descriptor instead.
 func (*Trust) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Trust) GetDocument() []byte {
@@ -213,7 +342,7 @@ type VouchRequest struct {
 
 func (x *VouchRequest) Reset() {
 	*x = VouchRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -225,7 +354,7 @@ func (x *VouchRequest) String() string {
 func (*VouchRequest) ProtoMessage() {}
 
 func (x *VouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -238,7 +367,7 @@ func (x *VouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchRequest.ProtoReflect.Descriptor instead.
 func (*VouchRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VouchRequest) GetSite() string {
@@ -259,7 +388,7 @@ type VouchResponse struct {
 
 func (x *VouchResponse) Reset() {
 	*x = VouchResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +400,7 @@ func (x *VouchResponse) String() string {
 func (*VouchResponse) ProtoMessage() {}
 
 func (x *VouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +413,7 @@ func (x *VouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchResponse.ProtoReflect.Descriptor instead.
 func (*VouchResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VouchResponse) GetIndex() uint64 {
@@ -310,7 +439,7 @@ type TunnelRequest struct {
 
 func (x *TunnelRequest) Reset() {
 	*x = TunnelRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -322,7 +451,7 @@ func (x *TunnelRequest) String() string {
 func (*TunnelRequest) ProtoMessage() {}
 
 func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -335,7 +464,7 @@ func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelRequest.ProtoReflect.Descriptor instead.
 func (*TunnelRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TunnelRequest) GetKind() isTunnelRequest_Kind {
@@ -396,7 +525,7 @@ type TunnelHello struct {
 
 func (x *TunnelHello) Reset() {
 	*x = TunnelHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -408,7 +537,7 @@ func (x *TunnelHello) String() string {
 func (*TunnelHello) ProtoMessage() {}
 
 func (x *TunnelHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -421,7 +550,7 @@ func (x *TunnelHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelHello.ProtoReflect.Descriptor instead.
 func (*TunnelHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TunnelHello) GetGroup() string {
@@ -457,7 +586,7 @@ type TunnelResponse struct {
 
 func (x *TunnelResponse) Reset() {
 	*x = TunnelResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +598,7 @@ func (x *TunnelResponse) String() string {
 func (*TunnelResponse) ProtoMessage() {}
 
 func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +611,7 @@ func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelResponse.ProtoReflect.Descriptor instead.
 func (*TunnelResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TunnelResponse) GetData() []byte {
@@ -509,7 +638,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +650,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +663,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AttachRequest) GetKind() isAttachRequest_Kind {
@@ -641,7 +770,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +782,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +795,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Hello) GetGroup() string {
@@ -796,7 +925,7 @@ type Ack struct {
 
 func (x *Ack) Reset() {
 	*x = Ack{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -808,7 +937,7 @@ func (x *Ack) String() string {
 func (*Ack) ProtoMessage() {}
 
 func (x *Ack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -821,7 +950,7 @@ func (x *Ack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ack.ProtoReflect.Descriptor instead.
 func (*Ack) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Ack) GetPosition() *v1.Position {
@@ -864,7 +993,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +1005,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +1018,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AttachResponse) GetKind() isAttachResponse_Kind {
@@ -996,7 +1125,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1137,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1150,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Redirect) GetFabricAddress() string {
@@ -1062,7 +1191,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1203,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1216,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Welcome) GetGroup() string {
@@ -1150,7 +1279,7 @@ type Parents struct {
 
 func (x *Parents) Reset() {
 	*x = Parents{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +1291,7 @@ func (x *Parents) String() string {
 func (*Parents) ProtoMessage() {}
 
 func (x *Parents) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +1304,7 @@ func (x *Parents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parents.ProtoReflect.Descriptor instead.
 func (*Parents) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Parents) GetMembers() []*ParentMember {
@@ -1202,7 +1331,7 @@ type ParentMember struct {
 
 func (x *ParentMember) Reset() {
 	*x = ParentMember{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1343,7 @@ func (x *ParentMember) String() string {
 func (*ParentMember) ProtoMessage() {}
 
 func (x *ParentMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1356,7 @@ func (x *ParentMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParentMember.ProtoReflect.Descriptor instead.
 func (*ParentMember) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ParentMember) GetSite() string {
@@ -1292,7 +1421,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1433,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1446,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Records) GetRecords() []*v1.Record {
@@ -1425,7 +1554,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1566,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1579,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Heartbeat) GetPosition() *v1.Position {
@@ -1543,7 +1672,7 @@ type CutOff struct {
 
 func (x *CutOff) Reset() {
 	*x = CutOff{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1684,7 @@ func (x *CutOff) String() string {
 func (*CutOff) ProtoMessage() {}
 
 func (x *CutOff) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1697,7 @@ func (x *CutOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOff.ProtoReflect.Descriptor instead.
 func (*CutOff) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CutOff) GetGroup() string {
@@ -1602,7 +1731,7 @@ type Unpublished struct {
 
 func (x *Unpublished) Reset() {
 	*x = Unpublished{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1743,7 @@ func (x *Unpublished) String() string {
 func (*Unpublished) ProtoMessage() {}
 
 func (x *Unpublished) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1756,7 @@ func (x *Unpublished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublished.ProtoReflect.Descriptor instead.
 func (*Unpublished) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Unpublished) GetRefs() []*PendingRef {
@@ -1669,7 +1798,7 @@ type UnreadRegistry struct {
 
 func (x *UnreadRegistry) Reset() {
 	*x = UnreadRegistry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1810,7 @@ func (x *UnreadRegistry) String() string {
 func (*UnreadRegistry) ProtoMessage() {}
 
 func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1823,7 @@ func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadRegistry.ProtoReflect.Descriptor instead.
 func (*UnreadRegistry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UnreadRegistry) GetSite() string {
@@ -1746,7 +1875,7 @@ type HealthUpdate struct {
 
 func (x *HealthUpdate) Reset() {
 	*x = HealthUpdate{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1887,7 @@ func (x *HealthUpdate) String() string {
 func (*HealthUpdate) ProtoMessage() {}
 
 func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1900,7 @@ func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthUpdate.ProtoReflect.Descriptor instead.
 func (*HealthUpdate) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HealthUpdate) GetFull() bool {
@@ -1871,7 +2000,7 @@ type GroupHealth struct {
 
 func (x *GroupHealth) Reset() {
 	*x = GroupHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2012,7 @@ func (x *GroupHealth) String() string {
 func (*GroupHealth) ProtoMessage() {}
 
 func (x *GroupHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2025,7 @@ func (x *GroupHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupHealth.ProtoReflect.Descriptor instead.
 func (*GroupHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupHealth) GetGroup() string {
@@ -2171,7 +2300,7 @@ type SiteHealth struct {
 
 func (x *SiteHealth) Reset() {
 	*x = SiteHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2312,7 @@ func (x *SiteHealth) String() string {
 func (*SiteHealth) ProtoMessage() {}
 
 func (x *SiteHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2325,7 @@ func (x *SiteHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteHealth.ProtoReflect.Descriptor instead.
 func (*SiteHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SiteHealth) GetSite() string {
@@ -2543,7 +2672,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2684,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2697,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -2607,7 +2736,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2748,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2761,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -2668,7 +2797,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2680,7 +2809,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2693,7 +2822,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -2716,7 +2845,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2857,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2870,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -2771,7 +2900,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2912,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2925,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -2877,7 +3006,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2889,7 +3018,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2902,7 +3031,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -3080,7 +3209,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3092,7 +3221,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3105,7 +3234,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -3198,7 +3327,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3339,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3352,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3303,7 +3432,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3444,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3457,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3388,7 +3517,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3529,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3542,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3453,7 +3582,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3594,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3607,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -3519,7 +3648,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3531,7 +3660,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3544,7 +3673,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Checksums) GetId() string {
@@ -3586,7 +3715,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3727,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3740,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -3657,7 +3786,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3669,7 +3798,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3682,7 +3811,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -3784,7 +3913,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3925,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3938,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -3844,7 +3973,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3856,7 +3985,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3869,7 +3998,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -3897,7 +4026,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4038,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4051,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -3962,7 +4091,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4103,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4116,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4025,7 +4154,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4166,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4179,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4166,7 +4295,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4307,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4320,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4300,7 +4429,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4441,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4454,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4351,7 +4480,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4492,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4505,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -4411,7 +4540,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4423,7 +4552,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4436,7 +4565,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4463,7 +4592,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4604,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4617,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -4523,7 +4652,17 @@ var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
 
 const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"Q\n" +
+	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"j\n" +
+	"\x14GetTombstonesRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x12\n" +
+	"\x04refs\x18\x04 \x03(\tR\x04refs\"u\n" +
+	"\x15GetTombstonesResponse\x129\n" +
+	"\n" +
+	"tombstones\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\n" +
+	"tombstones\x12!\n" +
+	"\fpruned_early\x18\x02 \x01(\x04R\vprunedEarly\"Q\n" +
 	"\x11GetRecordsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x12\n" +
@@ -4892,7 +5031,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12<\n" +
 	"\bidentify\x18\x02 \x01(\v2 .fanout.tree.v1.IdentifyResponseR\bidentify\x120\n" +
 	"\x04join\x18\x03 \x01(\v2\x1c.fanout.tree.v1.JoinResponseR\x04join\x12\x18\n" +
-	"\aremoved\x18\x04 \x01(\bR\aremoved2\xaa\x04\n" +
+	"\aremoved\x18\x04 \x01(\bR\aremoved2\x88\x05\n" +
 	"\vTreeService\x12K\n" +
 	"\x06Attach\x12\x1d.fanout.tree.v1.AttachRequest\x1a\x1e.fanout.tree.v1.AttachResponse(\x010\x01\x12K\n" +
 	"\x06Follow\x12\x1d.fanout.tree.v1.FollowRequest\x1a\x1e.fanout.tree.v1.FollowResponse(\x010\x01\x12J\n" +
@@ -4901,7 +5040,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06Tunnel\x12\x1d.fanout.tree.v1.TunnelRequest\x1a\x1e.fanout.tree.v1.TunnelResponse(\x010\x01\x12M\n" +
 	"\bIdentify\x12\x1f.fanout.tree.v1.IdentifyRequest\x1a .fanout.tree.v1.IdentifyResponse\x12S\n" +
 	"\n" +
-	"GetRecords\x12!.fanout.tree.v1.GetRecordsRequest\x1a\".fanout.tree.v1.GetRecordsResponseB9Z7github.com/fanout-io/fanout/proto/fanout/tree/v1;treev1b\x06proto3"
+	"GetRecords\x12!.fanout.tree.v1.GetRecordsRequest\x1a\".fanout.tree.v1.GetRecordsResponse\x12\\\n" +
+	"\rGetTombstones\x12$.fanout.tree.v1.GetTombstonesRequest\x1a%.fanout.tree.v1.GetTombstonesResponseB9Z7github.com/fanout-io/fanout/proto/fanout/tree/v1;treev1b\x06proto3"
 
 var (
 	file_fanout_tree_v1_tree_proto_rawDescOnce sync.Once
@@ -4915,195 +5055,200 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
-	(*GetRecordsRequest)(nil),     // 0: fanout.tree.v1.GetRecordsRequest
-	(*GetRecordsResponse)(nil),    // 1: fanout.tree.v1.GetRecordsResponse
-	(*Trust)(nil),                 // 2: fanout.tree.v1.Trust
-	(*VouchRequest)(nil),          // 3: fanout.tree.v1.VouchRequest
-	(*VouchResponse)(nil),         // 4: fanout.tree.v1.VouchResponse
-	(*TunnelRequest)(nil),         // 5: fanout.tree.v1.TunnelRequest
-	(*TunnelHello)(nil),           // 6: fanout.tree.v1.TunnelHello
-	(*TunnelResponse)(nil),        // 7: fanout.tree.v1.TunnelResponse
-	(*AttachRequest)(nil),         // 8: fanout.tree.v1.AttachRequest
-	(*Hello)(nil),                 // 9: fanout.tree.v1.Hello
-	(*Ack)(nil),                   // 10: fanout.tree.v1.Ack
-	(*AttachResponse)(nil),        // 11: fanout.tree.v1.AttachResponse
-	(*Redirect)(nil),              // 12: fanout.tree.v1.Redirect
-	(*Welcome)(nil),               // 13: fanout.tree.v1.Welcome
-	(*Parents)(nil),               // 14: fanout.tree.v1.Parents
-	(*ParentMember)(nil),          // 15: fanout.tree.v1.ParentMember
-	(*Records)(nil),               // 16: fanout.tree.v1.Records
-	(*Heartbeat)(nil),             // 17: fanout.tree.v1.Heartbeat
-	(*CutOff)(nil),                // 18: fanout.tree.v1.CutOff
-	(*Unpublished)(nil),           // 19: fanout.tree.v1.Unpublished
-	(*UnreadRegistry)(nil),        // 20: fanout.tree.v1.UnreadRegistry
-	(*HealthUpdate)(nil),          // 21: fanout.tree.v1.HealthUpdate
-	(*GroupHealth)(nil),           // 22: fanout.tree.v1.GroupHealth
-	(*SiteHealth)(nil),            // 23: fanout.tree.v1.SiteHealth
-	(*PurgeReport)(nil),           // 24: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 25: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 26: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 27: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 28: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 29: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 30: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 31: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 32: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 33: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 34: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 35: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 36: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 37: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 38: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 39: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 40: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 41: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 42: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 43: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 44: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 45: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 46: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 47: fanout.tree.v1.RaftReply
-	nil,                           // 48: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 49: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 50: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 51: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 52: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 53: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 54: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 55: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 56: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 57: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 58: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 59: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 60: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 62: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 63: fanout.catalog.v1.Access
-	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 65: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 66: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 67: fanout.catalog.v1.RateOverride
-	(*v1.Member)(nil),             // 68: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 69: fanout.catalog.v1.Change
+	(*GetTombstonesRequest)(nil),  // 0: fanout.tree.v1.GetTombstonesRequest
+	(*GetTombstonesResponse)(nil), // 1: fanout.tree.v1.GetTombstonesResponse
+	(*GetRecordsRequest)(nil),     // 2: fanout.tree.v1.GetRecordsRequest
+	(*GetRecordsResponse)(nil),    // 3: fanout.tree.v1.GetRecordsResponse
+	(*Trust)(nil),                 // 4: fanout.tree.v1.Trust
+	(*VouchRequest)(nil),          // 5: fanout.tree.v1.VouchRequest
+	(*VouchResponse)(nil),         // 6: fanout.tree.v1.VouchResponse
+	(*TunnelRequest)(nil),         // 7: fanout.tree.v1.TunnelRequest
+	(*TunnelHello)(nil),           // 8: fanout.tree.v1.TunnelHello
+	(*TunnelResponse)(nil),        // 9: fanout.tree.v1.TunnelResponse
+	(*AttachRequest)(nil),         // 10: fanout.tree.v1.AttachRequest
+	(*Hello)(nil),                 // 11: fanout.tree.v1.Hello
+	(*Ack)(nil),                   // 12: fanout.tree.v1.Ack
+	(*AttachResponse)(nil),        // 13: fanout.tree.v1.AttachResponse
+	(*Redirect)(nil),              // 14: fanout.tree.v1.Redirect
+	(*Welcome)(nil),               // 15: fanout.tree.v1.Welcome
+	(*Parents)(nil),               // 16: fanout.tree.v1.Parents
+	(*ParentMember)(nil),          // 17: fanout.tree.v1.ParentMember
+	(*Records)(nil),               // 18: fanout.tree.v1.Records
+	(*Heartbeat)(nil),             // 19: fanout.tree.v1.Heartbeat
+	(*CutOff)(nil),                // 20: fanout.tree.v1.CutOff
+	(*Unpublished)(nil),           // 21: fanout.tree.v1.Unpublished
+	(*UnreadRegistry)(nil),        // 22: fanout.tree.v1.UnreadRegistry
+	(*HealthUpdate)(nil),          // 23: fanout.tree.v1.HealthUpdate
+	(*GroupHealth)(nil),           // 24: fanout.tree.v1.GroupHealth
+	(*SiteHealth)(nil),            // 25: fanout.tree.v1.SiteHealth
+	(*PurgeReport)(nil),           // 26: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 27: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 28: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 29: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 30: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 31: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 32: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 33: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 34: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 35: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 36: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 37: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 38: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 39: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 40: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 41: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 42: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 43: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 44: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 45: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 46: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 47: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 48: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 49: fanout.tree.v1.RaftReply
+	nil,                           // 50: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 51: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 52: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 53: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 54: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 55: fanout.catalog.v1.Record
+	(*v1.Position)(nil),           // 56: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 57: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 58: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 59: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 60: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 61: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 62: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 63: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 64: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 65: fanout.catalog.v1.Access
+	(*durationpb.Duration)(nil),   // 66: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 67: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 68: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 69: fanout.catalog.v1.RateOverride
+	(*v1.Member)(nil),             // 70: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 71: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	53,  // 0: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	6,   // 1: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	9,   // 2: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	10,  // 3: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	21,  // 4: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	54,  // 5: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	55,  // 6: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	48,  // 7: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	56,  // 8: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	57,  // 9: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	58,  // 10: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	54,  // 11: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	12,  // 12: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	13,  // 13: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	16,  // 14: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	17,  // 15: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	14,  // 16: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	54,  // 17: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	59,  // 18: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	14,  // 19: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	15,  // 20: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	53,  // 21: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	60,  // 22: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	54,  // 23: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	55,  // 24: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	54,  // 25: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	61,  // 26: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	62,  // 27: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	18,  // 28: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	19,  // 29: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	63,  // 30: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	2,   // 31: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	64,  // 32: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	61,  // 33: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	29,  // 34: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	20,  // 35: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	61,  // 36: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	22,  // 37: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	23,  // 38: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	29,  // 39: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	33,  // 40: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	54,  // 41: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	49,  // 42: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	61,  // 43: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	55,  // 44: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	65,  // 45: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	62,  // 46: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	61,  // 47: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	55,  // 48: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	66,  // 49: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	67,  // 50: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	61,  // 51: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	28,  // 52: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	28,  // 53: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	61,  // 54: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	61,  // 55: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	61,  // 56: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	61,  // 57: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	55,  // 58: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	61,  // 59: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	31,  // 60: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	27,  // 61: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	61,  // 62: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	26,  // 63: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	61,  // 64: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	24,  // 65: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	25,  // 66: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	31,  // 67: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	61,  // 68: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	61,  // 69: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	31,  // 70: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	32,  // 71: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	30,  // 72: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	61,  // 73: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	68,  // 74: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	21,  // 75: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	35,  // 76: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	50,  // 77: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	37,  // 78: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	15,  // 79: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	15,  // 80: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	18,  // 81: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	19,  // 82: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	35,  // 83: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	2,   // 84: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	69,  // 85: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	40,  // 86: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	53,  // 87: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	51,  // 88: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	52,  // 89: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	44,  // 90: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	41,  // 91: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	45,  // 92: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	68,  // 93: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	42,  // 94: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	46,  // 95: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	8,   // 96: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	34,  // 97: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	38,  // 98: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	3,   // 99: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	5,   // 100: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	41,  // 101: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	0,   // 102: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	11,  // 103: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	36,  // 104: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	39,  // 105: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	4,   // 106: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	7,   // 107: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	42,  // 108: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	1,   // 109: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	103, // [103:110] is the sub-list for method output_type
-	96,  // [96:103] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	55,  // 0: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	55,  // 1: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	8,   // 2: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	11,  // 3: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	12,  // 4: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	23,  // 5: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	56,  // 6: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	57,  // 7: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	50,  // 8: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	58,  // 9: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	59,  // 10: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	60,  // 11: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	56,  // 12: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	14,  // 13: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	15,  // 14: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	18,  // 15: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	19,  // 16: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	16,  // 17: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	56,  // 18: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	61,  // 19: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	16,  // 20: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	17,  // 21: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	55,  // 22: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	62,  // 23: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	56,  // 24: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	57,  // 25: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	56,  // 26: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	63,  // 27: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	64,  // 28: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	20,  // 29: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	21,  // 30: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	65,  // 31: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	4,   // 32: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	66,  // 33: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	63,  // 34: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	31,  // 35: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	22,  // 36: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	63,  // 37: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	24,  // 38: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	25,  // 39: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	31,  // 40: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	35,  // 41: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	56,  // 42: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	51,  // 43: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	63,  // 44: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	57,  // 45: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	67,  // 46: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	64,  // 47: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	63,  // 48: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	57,  // 49: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	68,  // 50: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	69,  // 51: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	63,  // 52: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	30,  // 53: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	30,  // 54: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	63,  // 55: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	63,  // 56: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	63,  // 57: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	63,  // 58: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	57,  // 59: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	63,  // 60: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	33,  // 61: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	29,  // 62: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	63,  // 63: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	28,  // 64: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	63,  // 65: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	26,  // 66: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	27,  // 67: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	33,  // 68: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	63,  // 69: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	63,  // 70: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	33,  // 71: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	34,  // 72: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	32,  // 73: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	63,  // 74: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	70,  // 75: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	23,  // 76: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	37,  // 77: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	52,  // 78: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	39,  // 79: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	17,  // 80: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	17,  // 81: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	20,  // 82: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	21,  // 83: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	37,  // 84: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	4,   // 85: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	71,  // 86: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	42,  // 87: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	55,  // 88: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	53,  // 89: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	54,  // 90: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	46,  // 91: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	43,  // 92: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	47,  // 93: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	70,  // 94: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	44,  // 95: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	48,  // 96: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	10,  // 97: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	36,  // 98: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	40,  // 99: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	5,   // 100: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 101: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	43,  // 102: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	2,   // 103: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	0,   // 104: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	13,  // 105: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	38,  // 106: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	41,  // 107: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	6,   // 108: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	9,   // 109: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	44,  // 110: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	3,   // 111: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	1,   // 112: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	105, // [105:113] is the sub-list for method output_type
+	97,  // [97:105] is the sub-list for method input_type
+	97,  // [97:97] is the sub-list for extension type_name
+	97,  // [97:97] is the sub-list for extension extendee
+	0,   // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5111,25 +5256,25 @@ func file_fanout_tree_v1_tree_proto_init() {
 	if File_fanout_tree_v1_tree_proto != nil {
 		return
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[5].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[7].OneofWrappers = []any{
 		(*TunnelRequest_Hello)(nil),
 		(*TunnelRequest_Data)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[8].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[10].OneofWrappers = []any{
 		(*AttachRequest_Hello)(nil),
 		(*AttachRequest_Ack)(nil),
 		(*AttachRequest_Health)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[9].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[13].OneofWrappers = []any{
 		(*AttachResponse_Redirect)(nil),
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Records)(nil),
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Parents)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[16].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[43].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[18].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[45].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5140,7 +5285,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   53,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,13 +22,14 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	TreeService_Attach_FullMethodName     = "/fanout.tree.v1.TreeService/Attach"
-	TreeService_Follow_FullMethodName     = "/fanout.tree.v1.TreeService/Follow"
-	TreeService_Propose_FullMethodName    = "/fanout.tree.v1.TreeService/Propose"
-	TreeService_Vouch_FullMethodName      = "/fanout.tree.v1.TreeService/Vouch"
-	TreeService_Tunnel_FullMethodName     = "/fanout.tree.v1.TreeService/Tunnel"
-	TreeService_Identify_FullMethodName   = "/fanout.tree.v1.TreeService/Identify"
-	TreeService_GetRecords_FullMethodName = "/fanout.tree.v1.TreeService/GetRecords"
+	TreeService_Attach_FullMethodName        = "/fanout.tree.v1.TreeService/Attach"
+	TreeService_Follow_FullMethodName        = "/fanout.tree.v1.TreeService/Follow"
+	TreeService_Propose_FullMethodName       = "/fanout.tree.v1.TreeService/Propose"
+	TreeService_Vouch_FullMethodName         = "/fanout.tree.v1.TreeService/Vouch"
+	TreeService_Tunnel_FullMethodName        = "/fanout.tree.v1.TreeService/Tunnel"
+	TreeService_Identify_FullMethodName      = "/fanout.tree.v1.TreeService/Identify"
+	TreeService_GetRecords_FullMethodName    = "/fanout.tree.v1.TreeService/GetRecords"
+	TreeService_GetTombstones_FullMethodName = "/fanout.tree.v1.TreeService/GetTombstones"
 )
 
 // TreeServiceClient is the client API for TreeService service.
@@ -67,6 +68,9 @@ type TreeServiceClient interface {
 	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for
 	// records that it can't verify. FAILED_PRECONDITION: the child is not attached to this member.
 	GetRecords(ctx context.Context, in *GetRecordsRequest, opts ...grpc.CallOption) (*GetRecordsResponse, error)
+	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
+	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
+	GetTombstones(ctx context.Context, in *GetTombstonesRequest, opts ...grpc.CallOption) (*GetTombstonesResponse, error)
 }
 
 type treeServiceClient struct {
@@ -156,6 +160,16 @@ func (c *treeServiceClient) GetRecords(ctx context.Context, in *GetRecordsReques
 	return out, nil
 }
 
+func (c *treeServiceClient) GetTombstones(ctx context.Context, in *GetTombstonesRequest, opts ...grpc.CallOption) (*GetTombstonesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetTombstonesResponse)
+	err := c.cc.Invoke(ctx, TreeService_GetTombstones_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TreeServiceServer is the server API for TreeService service.
 // All implementations must embed UnimplementedTreeServiceServer
 // for forward compatibility.
@@ -192,6 +206,9 @@ type TreeServiceServer interface {
 	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for
 	// records that it can't verify. FAILED_PRECONDITION: the child is not attached to this member.
 	GetRecords(context.Context, *GetRecordsRequest) (*GetRecordsResponse, error)
+	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
+	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
+	GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error)
 	mustEmbedUnimplementedTreeServiceServer()
 }
 
@@ -222,6 +239,9 @@ func (UnimplementedTreeServiceServer) Identify(context.Context, *IdentifyRequest
 }
 func (UnimplementedTreeServiceServer) GetRecords(context.Context, *GetRecordsRequest) (*GetRecordsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRecords not implemented")
+}
+func (UnimplementedTreeServiceServer) GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetTombstones not implemented")
 }
 func (UnimplementedTreeServiceServer) mustEmbedUnimplementedTreeServiceServer() {}
 func (UnimplementedTreeServiceServer) testEmbeddedByValue()                     {}
@@ -337,6 +357,24 @@ func _TreeService_GetRecords_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TreeService_GetTombstones_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetTombstonesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TreeServiceServer).GetTombstones(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TreeService_GetTombstones_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TreeServiceServer).GetTombstones(ctx, req.(*GetTombstonesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // TreeService_ServiceDesc is the grpc.ServiceDesc for TreeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -359,6 +397,10 @@ var TreeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetRecords",
 			Handler:    _TreeService_GetRecords_Handler,
+		},
+		{
+			MethodName: "GetTombstones",
+			Handler:    _TreeService_GetTombstones_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

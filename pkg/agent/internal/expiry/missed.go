@@ -1,0 +1,96 @@
+package expiry
+
+import (
+	"context"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// missedEvery is the time between two checks whether tombstones were missed.
+	missedEvery = 15 * time.Second
+	// missedRetry is the longest wait after headquarters could not be asked.
+	missedRetry = 10 * time.Minute
+	// missedAgain is the least time between two searches because of the group's own early prunes.
+	missedAgain = 6 * time.Hour
+)
+
+// applyMissed lets the keeper remove the tags whose tombstones were pruned before this site applied them, until ctx ends.
+// It stores nothing, so it looks after each start.
+func (c *Collector) applyMissed(ctx context.Context) {
+	var seen uint64 // the catalog had the tombstones of all refs that were deleted before, or they are in missed
+	var missed map[catalog.Ref]*catalogv1.Record
+	var epoch string
+	var searched time.Time
+	early := c.Node.Catalog().PrunedEarly()
+	for wait := time.Second; work.Sleep(ctx, wait); {
+		snap := c.Node.Catalog()
+		if now := snap.Position().GetEpoch(); now != epoch {
+			epoch, seen, missed = now, 0, nil
+		}
+		// A member that runs may have failed to apply a tombstone until its group pruned it.
+		if desired.IsComplete(snap) && (seen < snap.Pruned() || early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
+			found, err := c.findMissed(ctx, snap)
+			if err != nil {
+				c.warn(ctx, err)
+				wait = min(max(2*wait, missedEvery), missedRetry)
+				continue
+			}
+			c.Desired.SetMissed(found)
+			for ref, rec := range found {
+				c.Refs.Want(ref, rec.GetRevision())
+				c.Queue.Renew(work.KeyOf(ref))
+			}
+			missed, early, searched = found, snap.PrunedEarly(), time.Now()
+		}
+		if desired.IsComplete(snap) {
+			seen = snap.Position().GetRevision()
+		}
+		missed, wait = c.stillMissed(missed), missedEvery
+		c.Desired.SetMissed(missed)
+	}
+}
+
+// findMissed returns the tombstones of the tags that this site has delivered, and whose records are gone although the
+// group subscribes to them.
+func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
+	delivered := map[catalog.Ref]uint64{}
+	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
+		st = st.In(snap)
+		if revision := max(st.BaseRevision, st.IntentRevision); st.Shows() && revision > 0 && revision < snap.Pruned() {
+			if _, ok := snap.Get(ref); !ok && catalog.MatchScope(snap.Demand(), ref.Repository) {
+				delivered[ref] = revision
+			}
+		}
+		return ctx.Err() == nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	list, err := c.Node.Tombstones(ctx, delivered)
+	found := map[catalog.Ref]*catalogv1.Record{}
+	for _, rec := range list {
+		found[catalog.RefOf(rec)] = rec
+	}
+	return found, err
+}
+
+// stillMissed returns the tombstones that are not applied yet, and forgets the refs of the others.
+func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
+	left := map[catalog.Ref]*catalogv1.Record{}
+	for ref, rec := range missed {
+		if _, pushed := c.Node.Catalog().Get(ref); pushed {
+			continue
+		}
+		if st, err := c.Refs.Stored(ref); err != nil || st.Shows() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
+			left[ref] = rec
+		}
+	}
+	return left
+}

@@ -1,0 +1,60 @@
+package agent_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// TestSitesReturnAfterThePrune: a group and a member remove what was deleted or purged while they were away, although no
+// group has the tombstones any more. What has only left the subscription stays.
+func TestSitesReturnAfterThePrune(t *testing.T) { outside(t, testSitesReturnAfterThePrune) }
+
+func testSitesReturnAfterThePrune(t *testing.T) {
+	short := tree.Timeouts{Tombstone: 10 * time.Second, Absence: 30 * time.Second}
+	const all = "subscribe: {repositories: [app/**, db/**]}\n"
+	sites := start(t, spec{name: "hq-a", group: "hq", timeouts: short},
+		spec{name: "a", group: "hq/gd", timeouts: short}, spec{name: "b", group: "hq/gd", timeouts: short},
+		spec{name: "w", group: "hq/gd", timeouts: short, extra: witness},
+		spec{name: "sz", group: "hq/gd/sz", extra: all},
+		spec{name: "fs", group: "hq/gd/fs", extra: "subscribe: {keep: 3}\n"})
+	hq, away := sites["hq-a"], []*site{sites["b"], sites["sz"], sites["fs"]}
+	digests := map[string]string{}
+	for _, ref := range []string{"app/web:oldest", "app/web:stays", "app/web:deleted", "app/web:leaked", "db/pg:left"} {
+		digests[ref] = hq.push(ref, image(100, 1))
+		for _, s := range away {
+			s.shows(ref, digests[ref])
+		}
+	}
+	own := sites["sz"].push("app/web:own", image(100, 1))
+	time.Sleep(2 * time.Minute) // fs sheds the oldest
+	for _, s := range away {
+		s.kill()
+	}
+	hq.unpublish("app/web:deleted")
+	hq.unpublish("db/pg:left")
+	hq.purge("app/web:leaked")
+	time.Sleep(time.Minute)
+	hq.record("app/web:deleted", "unknown")
+	sites["a"].record("app/web:deleted", "unknown")
+
+	sites["sz"].settings = strings.Replace(sites["sz"].settings, ", db/**", "", 1)
+	for _, s := range away {
+		s.start()
+	}
+	for _, s := range away {
+		eventually(t, s.name+" removes the tags", func() error {
+			return errors.Join(s.gone("app/web:deleted"), s.gone("app/web:leaked"))
+		})
+		s.lacks("app/web", digests["app/web:leaked"])
+		s.shows("app/web:stays", digests["app/web:stays"])
+		s.shows("app/web:oldest", digests["app/web:oldest"])
+		hq.treeSays(s.name, "synced")
+	}
+	sites["sz"].shows("db/pg:left", digests["db/pg:left"])
+	sites["sz"].shows("app/web:own", own)
+	sites["fs"].shows("app/web:deleted", hq.push("app/web:deleted", image(100, 1)))
+}

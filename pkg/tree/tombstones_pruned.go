@@ -1,0 +1,129 @@
+package tree
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// Tombstones asks headquarters for the tombstones that this site has missed because of an early prune. delivered has
+// refs without a record, each with the revision that the site has delivered. The result is verified. It has nothing for
+// a ref that may still exist.
+func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64) ([]*catalogv1.Record, error) {
+	var refs []string
+	for ref := range delivered {
+		refs = append(refs, ref.String())
+	}
+	slices.Sort(refs)
+	var list []*catalogv1.Record
+	for part := range slices.Chunk(refs, maxAsked) {
+		resp, err := n.askForTombstones(ctx, n.Catalog().Position().GetEpoch(), part)
+		if err != nil {
+			return nil, err
+		}
+		for _, rec := range resp.GetTombstones() {
+			// Without an early prune nothing was missed. Then the group was forgotten, or did not subscribe to the
+			// repository, and the site may have the last copy of an image that has only expired.
+			revision, asked := delivered[catalog.RefOf(rec)]
+			if !asked || !catalog.Tombstone(rec) || catalog.Optional(rec) || revision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
+				continue
+			}
+			if err := n.CheckRecord(rec); err != nil {
+				return nil, fmt.Errorf("the deletion of %s: %w", catalog.RefOf(rec), err)
+			}
+			list = append(list, rec)
+		}
+	}
+	return list, nil
+}
+
+// askForTombstones returns the answer of the first parent that has one.
+func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string) (*treev1.GetTombstonesResponse, error) {
+	req := &treev1.GetTombstonesRequest{Group: n.cfg.Group, Site: n.cfg.Site, Epoch: epoch, Refs: refs}
+	ask := func(addr string) (*treev1.GetTombstonesResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
+		defer cancel()
+		conn, err := n.cfg.Dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return treev1.NewTreeServiceClient(conn).GetTombstones(ctx, req)
+	}
+	errs := []error{errors.New("no parent says which tags were deleted")}
+	for _, addr := range slices.Concat(n.cfg.Parents, n.cfg.FallbackParents) {
+		resp, err := ask(addr)
+		if err == nil {
+			resp.PrunedEarly = max(resp.PrunedEarly, n.Catalog().PrunedEarly())
+			return resp, nil
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
+	}
+	return nil, errors.Join(errs...)
+}
+
+// GetTombstones implements the tree service.
+func (s *service) GetTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
+	resp, err := s.n.answerTombstones(ctx, req)
+	if err != nil {
+		return nil, toStatus(err)
+	}
+	return resp, nil
+}
+
+func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
+	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
+		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
+	}
+	if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
+		return nil, refused("%v", err)
+	}
+	snap := n.Catalog()
+	group, known := snap.Group(req.GetGroup())
+	switch {
+	case !known || !grouppath.Below(req.GetGroup(), n.cfg.Group):
+		return nil, refused("group %.80q is not known below %s", req.GetGroup(), n.cfg.Group)
+	case req.GetEpoch() != snap.Position().GetEpoch():
+		return nil, refused("%s does not have epoch %.40q", n.cfg.Site, req.GetEpoch())
+	}
+	var refs []catalog.Ref
+	var texts []string
+	demand := snap.Cut(req.GetGroup(), group.GetDemand())
+	for _, text := range req.GetRefs() {
+		ref, err := catalog.ParseRef(text)
+		if err != nil {
+			return nil, message.Errorf("%v", err)
+		}
+		if catalog.MatchScope(demand, ref.Repository) {
+			refs, texts = append(refs, ref), append(texts, text)
+		}
+	}
+	if !n.cfg.headquarters() {
+		return n.askForTombstones(ctx, req.GetEpoch(), texts)
+	}
+	signer := n.trust.signingKey(snap)
+	if document, _ := n.trust.known(); document != nil && signer == nil {
+		return nil, refused("%s has no signing key", n.cfg.Site)
+	}
+	resp := &treev1.GetTombstonesResponse{PrunedEarly: snap.PrunedEarly()}
+	for _, ref := range refs {
+		rec, ok := snap.Get(ref)
+		if !ok && snap.NeverLostRecords() {
+			rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}
+		}
+		if rec == nil || !catalog.Tombstone(rec) {
+			continue
+		}
+		if signer != nil {
+			rec = catalog.WithSignature(rec, signer.SignRecord(rec, req.GetEpoch()))
+		}
+		resp.Tombstones = append(resp.Tombstones, rec)
+	}
+	return resp, nil
+}
