@@ -23,6 +23,22 @@ type mutant struct {
 	// pkg and test that must fail, and the message that proves the reason. Another failure, for example on a
 	// slow machine, proves nothing.
 	pkg, test, says string
+	// sim is a scenario of the simulation that must fail, too, and simSays its message.
+	sim, simSays string
+}
+
+// trials returns each mutant once for each test that must detect it.
+func trials() (list []mutant) {
+	for _, m := range mutants {
+		if m.test != "" {
+			list = append(list, m)
+		}
+		if m.sim != "" {
+			m.pkg, m.test, m.says = "./internal/sim", m.sim, m.simSays
+			list = append(list, m)
+		}
+	}
+	return list
 }
 
 var mutants = []mutant{
@@ -33,6 +49,7 @@ var mutants = []mutant{
 		broken:    "plan.Stages = append([][]Step{{{Kind: PutTag, Digest: p.target}}}, plan.Stages...)",
 		pkg:       "./pkg/reconcile", test: "TestPlan_WholeOrNotAtAll",
 		says: "the tag is not last and alone",
+		sim:  "TestThreeTiers", simSays: "complete: ",
 	},
 	{
 		guarantee: "a site knows what it did itself: forget the base",
@@ -41,6 +58,7 @@ var mutants = []mutant{
 		broken:    "	if err := t.put(catalog.RefOf(rec), store.RefState{}); err != nil {\n",
 		pkg:       "./integration", test: "TestDrift",
 		says: "where says drifted of app/web:changes at rp-a: not within",
+		sim:  "TestThreeTiers", simSays: "monotonic: ",
 	},
 	{
 		guarantee: "a repository in the registry belongs to one in the catalog: let another have it too",
@@ -57,6 +75,7 @@ var mutants = []mutant{
 		broken:    "	if true {\n		return nil\n	}\n	if e.resumed",
 		pkg:       "./pkg/store", test: "TestSuite",
 		says: "Commit: error <nil>, want store: content does not match its digest",
+		sim:  "TestWrongBytesAreNotKept", simSays: "offers wrong bytes",
 	},
 	{
 		guarantee: "a catalog that does not continue another is foreign to it: ignore the epoch",
@@ -65,6 +84,7 @@ var mutants = []mutant{
 		broken:    "	case false:\n",
 		pkg:       "./pkg/catalog", test: "TestScenarios",
 		says: "--- FAIL: TestScenarios/heal",
+		sim:  "TestUnknownHistory", simSays: "has another history",
 	},
 	{
 		guarantee: "a record never goes back: accept an older revision",
@@ -79,8 +99,7 @@ var mutants = []mutant{
 		file:      "pkg/agent/internal/source/neighbors.go",
 		old:       "if !roster.IsCarrier || n.Config.Headquarters() {",
 		broken:    "if n.Config.Headquarters() {",
-		pkg:       "./integration", test: "TestFollowersTakeNothingFromTheParent",
-		says: "bytes crossed the link for two layers of",
+		sim:       "TestThreeTiers", simSays: "once per link: ",
 	},
 	{
 		guarantee: "what was acknowledged is seen at every member: read a member's own catalog without " +
@@ -90,6 +109,7 @@ var mutants = []mutant{
 		broken: "	if true {\n		return 0, nil\n	}\n	conn, err := n.cfg.Dial(ctx, addr)\n",
 		pkg:    "./pkg/tree", test: "TestSync_ShowsAcknowledgedChanges",
 		says: "is not visible at",
+		sim:  "TestNoOldAnswers", simSays: "lacks an acknowledged push",
 	},
 	{
 		guarantee: "a deposed root answers with nothing old: let it confirm its leadership without a majority",
@@ -98,22 +118,21 @@ var mutants = []mutant{
 		broken:    "	case servers >= 1:\n",
 		pkg:       "./pkg/tree", test: "TestSync_NeedsMajority",
 		says: "a root without a majority confirmed its leadership: <nil>",
+		sim:  "TestNoOldAnswers", simSays: "whose majority it can't reach",
 	},
 	{
 		guarantee: "a tag moves only with its signatures: leave them out",
 		file:      "pkg/reconcile/plan.go",
 		old:       "!p.named || p.done(digest) {",
 		broken:    "!p.named || p.done(digest) || p.referrers[digest] {",
-		pkg:       "./internal/sim", test: "TestSim",
-		says: "complete: ",
+		sim:       "TestThreeTiers", simSays: "complete: ",
 	},
 	{
 		guarantee: "publish succeeds only with enough copies: don't wait for them",
 		file:      "pkg/agent/internal/admin/publish.go",
 		old:       "p.Done = p.GetCopies() >= p.GetCopiesWanted() &&",
 		broken:    "p.Done = p.GetRevision() > 0 &&",
-		pkg:       "./internal/sim", test: "TestSim",
-		says: "durable: publish has succeeded, but only 1",
+		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
 	},
 }
 
@@ -136,7 +155,7 @@ func run(root string) error {
 	defer os.RemoveAll(dir)
 	sound := map[string]bool{}
 	survived := 0
-	for _, m := range mutants {
+	for _, m := range trials() {
 		if name := m.pkg + " " + m.test; !sound[name] {
 			if out, err := test(m, ""); err != nil {
 				return fmt.Errorf("%s fails without any mutation: %w\n%s", name, err, tail(out))
@@ -165,7 +184,7 @@ func run(root string) error {
 		}
 	}
 	if survived > 0 {
-		return fmt.Errorf("%d of %d survived", survived, len(mutants))
+		return fmt.Errorf("%d of %d survived", survived, len(trials()))
 	}
 	return nil
 }
@@ -199,7 +218,7 @@ func test(m mutant, overlay string) ([]byte, error) {
 	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-count=1", "-timeout", "10m")
 	cmd.Env = os.Environ()
 	if overlay != "" {
-		cmd.Env = append(cmd.Env, "GOFLAGS=-overlay="+overlay)
+		cmd.Env = append(cmd.Env, "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)
 	}
 	return cmd.CombinedOutput()
 }

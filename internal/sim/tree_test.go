@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -25,6 +26,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/store"
 )
 
 const (
@@ -249,8 +251,7 @@ func (t *site) boot() {
 	s := t.s
 	t.host.PowerOn()
 	p := &process{
-		Process: t.host.Process(), dataDir: t.dataDir(), began: time.Now(), stopped: make(chan struct{}),
-		counted: map[string]int64{},
+		Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{},
 	}
 	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
 	s.must(err)
@@ -259,11 +260,16 @@ func (t *site) boot() {
 			return p.Env.Dial(ctx, "unix", cfg.Fabric.Socket)
 		}))
 	s.must(err)
-	a, err := agent.New(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})
+	options := agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()}
+	a, err := agent.New(cfg, options)
+	for ; errors.Is(err, store.ErrNoSpace) && s.ctx.Err() == nil; a, err = agent.New(cfg, options) {
+		time.Sleep(2 * time.Second) // as a service manager does
+	}
 	if err != nil {
 		conn.Close()
 		s.fail("%s does not start: %v", t.name, err)
 	}
+	p.began = time.Now()
 	ctx, stop := context.WithCancel(s.ctx)
 	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop
 	s.background.Go(func() {

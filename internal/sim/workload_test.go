@@ -89,7 +89,7 @@ func gzipped(content []byte) []byte {
 // pushRivals pushes two images to one tag at two registries. Either may win, but the later one must not be lost
 // in silence. A person then keeps the winner.
 func pushRivals(s *sim, r *rand.Rand) action {
-	apart := between(r, 0, 4*time.Second)
+	apart := pick(r, 0, between(r, 0, 4*time.Second), between(r, 0, 4*time.Second))
 	a := s.onRef(r, "push rivals to %s, "+apart.String()+" apart", func(f *ref) {
 		if s.hq().registries < 2 {
 			return
