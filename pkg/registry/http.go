@@ -58,7 +58,6 @@ func forBlobs(t *http.Transport) {
 	// A fill has hundreds of small requests at once. Their connections must be kept, or most requests open one. Large
 	// buffers would not help: a body bypasses them.
 	t.MaxIdleConns, t.MaxIdleConnsPerHost = 512, 512
-	t.WriteBufferSize, t.ReadBufferSize = 16<<10, 16<<10
 	// A blob is stored as received; a compressed response would have another digest.
 	t.DisableCompression = true
 }

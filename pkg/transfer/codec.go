@@ -27,7 +27,8 @@ const (
 	MaxMessage    = 8 << 20          // the largest message holds a manifest of 4 MiB
 	MaxData       = 1 << 20          // bytes of data in one FetchResponse
 	KeepaliveTime = 10 * time.Second // after which earlier versions ping, so servers must allow it
-	socketBuffer  = 128 << 10
+	writeBuffer   = 128 << 10        // connections share these
+	readBuffer    = 32 << 10         // each connection has one, and TLS fills at most half of it
 )
 
 const (
@@ -47,8 +48,8 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.ForceServerCodecV2(newCodec()),
 		grpc.InitialWindowSize(StreamWindow),
 		grpc.InitialConnWindowSize(ConnWindow),
-		grpc.WriteBufferSize(socketBuffer),
-		grpc.ReadBufferSize(socketBuffer),
+		grpc.WriteBufferSize(writeBuffer),
+		grpc.ReadBufferSize(readBuffer),
 		grpc.MaxRecvMsgSize(MaxMessage),
 		grpc.MaxSendMsgSize(MaxMessage),
 		grpc.MaxConcurrentStreams(1024),
@@ -73,8 +74,8 @@ func DialOptions() []grpc.DialOption {
 		),
 		grpc.WithInitialWindowSize(StreamWindow),
 		grpc.WithInitialConnWindowSize(ConnWindow),
-		grpc.WithWriteBufferSize(socketBuffer),
-		grpc.WithReadBufferSize(socketBuffer),
+		grpc.WithWriteBufferSize(writeBuffer),
+		grpc.WithReadBufferSize(readBuffer),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time: pingAfter, Timeout: liveness.Timeout - pingAfter, PermitWithoutStream: true,
 		}),
@@ -93,8 +94,12 @@ var buffers piecePool
 
 type piecePool struct{ pool sync.Pool }
 
-// Get returns a buffer of length n ≤ store.PieceSize.
+// Get returns a buffer of length n ≤ store.PieceSize. Small ones are not pooled, since a parent may send thousands of
+// small blobs at once.
 func (p *piecePool) Get(n int) *[]byte {
+	if n <= store.PieceSize/8 {
+		return new(make([]byte, n))
+	}
 	b, ok := p.pool.Get().(*[]byte)
 	if !ok {
 		s := make([]byte, store.PieceSize)

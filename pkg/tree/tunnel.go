@@ -206,7 +206,7 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 	defer pipe.Close()
 	up := make(chan error, 1)
 	wg.Go(func() {
-		buf := make([]byte, maxTunnelData)
+		buf := make([]byte, maxTunnelData/4) // a parent has one for each child, and most calls are small
 		for {
 			n, err := pipe.Read(buf)
 			if err == nil {

@@ -7,7 +7,6 @@ import (
 	"embed"
 	"encoding/hex"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"mime"
 	"net/http"
@@ -78,7 +77,6 @@ type Server struct {
 	cfg    Config
 	mux    *http.ServeMux
 	hub    *hub
-	files  map[string]file
 	origin *http.CrossOriginProtection
 	dropAt prometheus.Counter
 }
@@ -119,9 +117,6 @@ func New(cfg Config) (*Server, error) {
 	if err := s.meters(cfg.Registerer); err != nil {
 		return nil, err
 	}
-	if err := s.load(); err != nil {
-		return nil, err
-	}
 	for pattern, handler := range s.routes() {
 		s.mux.HandleFunc(pattern, handler)
 	}
@@ -152,26 +147,20 @@ func (s *Server) meters(r prometheus.Registerer) error {
 	return nil
 }
 
-// load reads the files of the page.
-func (s *Server) load() error {
-	s.files = map[string]file{}
-	list, err := fs.ReadDir(assets, "assets")
-	if err != nil {
-		return err
-	}
+// files returns the files of the page by name. Most agents never serve them, so they are read on the first request.
+var files = sync.OnceValue(func() map[string]file {
+	all := map[string]file{}
+	list, _ := assets.ReadDir("assets") // embedded files can always be read
 	for _, e := range list {
-		body, err := assets.ReadFile(path.Join("assets", e.Name()))
-		if err != nil {
-			return err
-		}
-		s.add(e.Name(), body)
+		body, _ := assets.ReadFile(path.Join("assets", e.Name()))
+		all[e.Name()] = newFile(e.Name(), body)
 	}
-	index := s.files["index.html"].body
+	index := all["index.html"].body
 	for name, state := range map[string]string{loggedIn: "in", loggedOut: "out"} {
-		s.add(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))
+		all[name] = newFile(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))
 	}
-	return nil
-}
+	return all
+})
 
 // Variants of index.html where readers log in. They can't be requested by name.
 const (
@@ -179,8 +168,7 @@ const (
 	loggedOut = "out/index.html"
 )
 
-// add adds a file of the page.
-func (s *Server) add(name string, body []byte) {
+func newFile(name string, body []byte) file {
 	sum := sha256.Sum256(body)
 	f := file{body: body, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, kind: mime.TypeByExtension(path.Ext(name))}
 	switch path.Ext(name) { // the MIME types of the machine can differ
@@ -197,7 +185,7 @@ func (s *Server) add(name string, body []byte) {
 		packed, _ := pack(body) // writing to memory never fails
 		return packed
 	})
-	s.files[name] = f
+	return f
 }
 
 // ServeHTTP implements http.Handler.
@@ -215,7 +203,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serveFile serves a file of the page. The browser checks each time if it has changed, so that after an
 // upgrade no old script gets new documents.
 func (s *Server) serveFile(w http.ResponseWriter, r *http.Request, name string) {
-	f, ok := s.files[name]
+	f, ok := files()[name]
 	if !ok {
 		http.NotFound(w, r)
 		return

@@ -17,7 +17,7 @@ type hooks struct {
 	cfg    Config
 	ctx    context.Context
 	cancel context.CancelFunc
-	queue  chan hook
+	queue  chan *hook
 	wg     sync.WaitGroup
 
 	mu       sync.Mutex
@@ -33,7 +33,7 @@ type hook struct {
 }
 
 func newHooks(cfg Config) *hooks {
-	h := &hooks{cfg: cfg, queue: make(chan hook, 4096), policies: map[string][]HookPolicy{}}
+	h := &hooks{cfg: cfg, queue: make(chan *hook, 4096), policies: map[string][]HookPolicy{}}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }
@@ -80,7 +80,7 @@ func (h *hooks) send(kind, repo, tag, digest string) {
 		}
 		next.body = body
 		select {
-		case h.queue <- next:
+		case h.queue <- &next:
 		default:
 		}
 	}
