@@ -60,7 +60,7 @@ func connect(from *Process, fromAddr net.Addr, to *Process, toAddr net.Addr) (cl
 		c.out = &stream{from: c, route: w.route(c.process.host, c.peer.process.host)}
 		c.out.readable.L, c.out.writable.L = &w.mu, &w.mu
 		c.peer.in = c.out
-		w.conns[c] = struct{}{}
+		w.conns[c], c.process.conns[c] = struct{}{}, struct{}{}
 	}
 	return client, server
 }
@@ -89,6 +89,7 @@ func (s *stream) send() {
 	}
 	if c.closed && (s.endSent || c.vanished || c.wasReset) {
 		delete(c.w.conns, c)
+		delete(c.process.conns, c)
 	}
 }
 

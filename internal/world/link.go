@@ -47,7 +47,7 @@ const (
 func (w *World) Link(a, b string) *Link {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, l := range w.links {
+	for _, l := range slices.Concat(w.links[b], w.links[a]) {
 		if l.a == a && l.b == b {
 			return l
 		}
@@ -56,7 +56,7 @@ func (w *World) Link(a, b string) *Link {
 		}
 	}
 	l := &Link{Forward: &Way{w: w}, Back: &Way{w: w}, w: w, a: a, b: b}
-	w.links = append(w.links, l)
+	w.links[b] = append(w.links[b], l)
 	for c := range w.conns {
 		c.out.route = w.route(c.process.host, c.peer.process.host)
 	}
@@ -113,13 +113,17 @@ func (w *World) set(s state, ways ...*Way) {
 type route []*Way
 
 func (w *World) route(from, to *Host) (r route) {
-	for _, l := range w.links {
-		switch {
-		case from == to:
-		case from.at(l.a) && to.at(l.b):
-			r = append(r, l.Forward)
-		case from.at(l.b) && to.at(l.a):
-			r = append(r, l.Back)
+	ends := []string{from.Name, from.Place, to.Name, to.Place, Anywhere}
+	slices.Sort(ends)
+	for _, end := range slices.Compact(ends) {
+		for _, l := range w.links[end] {
+			switch {
+			case from == to:
+			case from.at(l.a) && to.at(l.b):
+				r = append(r, l.Forward)
+			case from.at(l.b) && to.at(l.a):
+				r = append(r, l.Back)
+			}
 		}
 	}
 	return r

@@ -22,13 +22,14 @@ type Process struct {
 
 	host  *Host
 	ended bool
+	conns map[*conn]struct{} // its part of World.conns
 }
 
 // Process starts a process. On a host that is off, it has ended already.
 func (h *Host) Process() *Process {
 	h.w.mu.Lock()
 	defer h.w.mu.Unlock()
-	p := &Process{host: h, ended: h.off}
+	p := &Process{host: h, ended: h.off, conns: map[*conn]struct{}{}}
 	p.Env = &env.Env{
 		Listen: p.listen, Dial: p.dial, DiskSpace: h.diskSpace, DiskFault: h.diskFault, Clock: h.Now,
 		Rand: env.Seeded(h.nextSeed()), NoSync: true,
@@ -68,17 +69,15 @@ func (p *Process) end() {
 	}
 	p.ended = true
 	w := p.host.w
-	for c := range w.conns {
-		if c.process == p {
-			c.abort()
-		}
+	for c := range p.conns {
+		c.abort()
 	}
 	for _, l := range p.host.listeners {
 		if l.process == p {
 			l.close()
 		}
 	}
-	w.changed.Broadcast()
+	w.wakeDials()
 }
 
 // endpoint is a parsed address.
@@ -180,10 +179,13 @@ func (p *Process) dial(ctx context.Context, network, address string) (net.Conn, 
 // handshake waits until the host answers, which takes one round trip. w.mu is held.
 func (p *Process) handshake(ctx context.Context, to *Host) error {
 	w := p.host.w
+	changed := sync.NewCond(&w.mu)
+	w.dials[changed] = struct{}{}
+	defer delete(w.dials, changed)
 	defer context.AfterFunc(ctx, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.changed.Broadcast()
+		changed.Broadcast()
 	})()
 	for start := time.Now(); ; {
 		both := append(w.route(p.host, to), w.route(to, p.host)...)
@@ -197,12 +199,12 @@ func (p *Process) handshake(ctx context.Context, to *Host) error {
 		case both.is(cut):
 			return os.NewSyscallError("connect", syscall.EHOSTUNREACH)
 		case both.is(silent) || to.off:
-			w.changed.Wait()
+			changed.Wait()
 			start = time.Now()
 		case time.Since(start) >= both.delay():
 			return nil
 		default:
-			w.wait(&w.changed, start.Add(both.delay()))
+			w.wait(changed, start.Add(both.delay()))
 		}
 	}
 }

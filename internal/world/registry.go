@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -90,7 +91,7 @@ func (r *Registry) OnMove(f func(ref, digest string)) {
 
 // ServeHTTP implements http.Handler.
 func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	if req.Method == http.MethodPut || req.Method == http.MethodDelete {
+	if req.Method == http.MethodPut && !strings.Contains(req.URL.Path, "/blobs/uploads/") || req.Method == http.MethodDelete {
 		defer r.reportMoves()
 	}
 	r.Harbor.ServeHTTP(w, req)

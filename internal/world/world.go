@@ -45,18 +45,18 @@ type World struct {
 
 	// mu guards the whole world, including hosts, links, listeners and connections.
 	mu sync.Mutex
-	// changed wakes the dials that wait for a link or a host.
-	changed sync.Cond
-	hosts   map[string]*Host // by name and by IP address
-	links   []*Link
-	conns   map[*conn]struct{}
+	// dials has a condition for each dial that waits for a link or a host.
+	dials map[*sync.Cond]struct{}
+	hosts map[string]*Host   // by name and by IP address
+	links map[string][]*Link // by their second end
+	conns map[*conn]struct{}
 }
 
 // New returns an empty world. It must be called in a synctest bubble. The seed decides the random numbers of all
 // processes. When the test ends, all connections and listeners are closed.
 func New(t testing.TB, seed uint64) *World {
-	w := &World{t: t, seed: seed, hosts: map[string]*Host{}, conns: map[*conn]struct{}{}}
-	w.changed.L = &w.mu
+	w := &World{t: t, seed: seed, hosts: map[string]*Host{}, conns: map[*conn]struct{}{},
+		dials: map[*sync.Cond]struct{}{}, links: map[string][]*Link{}}
 	t.Cleanup(func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -193,7 +193,13 @@ func (w *World) resume() {
 	for c := range w.conns {
 		c.out.send()
 	}
-	w.changed.Broadcast()
+	w.wakeDials()
+}
+
+func (w *World) wakeDials() {
+	for dial := range w.dials {
+		dial.Broadcast()
+	}
 }
 
 // Eventually waits until check returns nil, and ends the test if that takes longer than limit. It checks often at
