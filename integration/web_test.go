@@ -295,7 +295,7 @@ func switches(t *testing.T, l webLook) {
 	l.page.Click(t, `[data-do="language"]`)
 	l.page.Wait(t, waitLimit, "English", `document.documentElement.lang === 'en' && document.querySelector('h1')?.textContent === 'Tree'`)
 	l.audit("in English")
-	l.page.Eval(t, `void (window.old = true, location.reload())`)
+	l.page.Eval(t, `void (window.old = true, setTimeout(() => location.reload()))`)
 	l.page.Wait(t, waitLimit, "as it was left", `!window.old && document.querySelector('h1')?.textContent === 'Tree' && document.documentElement.dataset.theme === 'light'`)
 	l.audit("loaded again")
 }

@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -210,15 +211,22 @@ func Value[T any](t testing.TB, p *Page, expression string) T {
 	return v
 }
 
-// Wait waits until an expression is true, and returns how long that took.
+// reloading matches the errors of an evaluation during which the page is replaced.
+var reloading = regexp.MustCompile(`navigated or closed|context was destroyed|Cannot find (default execution )?context`)
+
+// Wait waits until an expression is true, and returns how long that took. The page may reload meanwhile.
 func (p *Page) Wait(t testing.TB, limit time.Duration, what, expression string) time.Duration {
 	t.Helper()
 	began := time.Now()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if Value[bool](t, p, "Boolean("+expression+")") {
+		done, err := ask(p, chromedp.Evaluate[bool]("Boolean("+expression+")", chromedp.EvalAwaitPromise))
+		if done {
 			return time.Since(began)
+		}
+		if err != nil && !reloading.MatchString(err.Error()) {
+			t.Fatalf("%s: the browser: %v", what, err)
 		}
 		if time.Since(began) > limit {
 			t.Fatalf("%s: not within %s; the page contains:\n%s\nerrors: %q", what, limit,
