@@ -89,7 +89,7 @@ func (a *attachClient) run() {
 		}
 		logged = err.Error()
 		a.l.n.log.Log(ctx, level, "not attached to a parent", "error", err)
-		if !pause(ctx, pauses.step()) {
+		if !a.l.n.pauseForParents(ctx, pauses.step(), pauses == &away) {
 			return
 		}
 	}
