@@ -21,7 +21,9 @@ func TestWhere_Fold(t *testing.T) {
 		{slices.Concat(many(299, done), many(31, busy), many(1, Site{State: "delivering", Attempts: 2})),
 			1, "failed 2 times", "330 more sites: 31 delivering, 299 delivered;"},
 		{slices.Concat(many(1, done), many(329, Site{State: "waiting"}), many(1, Site{State: "new-state"})),
-			330, "new-state", "1 more site is delivered; --all lists it."},
+			5, "new-state", "326 more sites: 325 waiting, 1 delivered; --all lists them."},
+		{slices.Concat(many(329, Site{State: "waiting"}), many(1, Site{State: "waiting", Reason: "the site is unreachable"})),
+			5, "waiting", "325 more sites are waiting;"},
 		{slices.Concat(many(330, Site{State: "delivered", Purge: Purged}), many(1, Site{State: "delivered", Purge: PurgeKept})),
 			1, "kept", "330 more sites are purged;"},
 	} {

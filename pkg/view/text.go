@@ -31,6 +31,7 @@ func (w Where) Text(s Style) string {
 	shown, hidden := w.Sites, []Site(nil)
 	if s.folds(len(w.Sites)) {
 		shown, hidden = triage(w.Sites, Site.concern)
+		shown, hidden = fewWaiting(shown, hidden)
 	}
 	var todo todos
 	for _, x := range slices.Concat(shown, hidden) {
@@ -44,6 +45,22 @@ func (w Where) Text(s Style) string {
 		text += s.paint(yellow, Clean(note)) + "\n"
 	}
 	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf)
+}
+
+// fewWaiting hides the sites that wait for the same reason as several others.
+func fewWaiting(shown, hidden []Site) (fewer, more []Site) {
+	alike := map[string]int{}
+	for _, x := range shown {
+		why := cmp.Or(x.Cause, x.Reason)
+		if x.concern() == concernWaiting {
+			if alike[why]++; alike[why] > foldAbove {
+				more = append(more, x)
+				continue
+			}
+		}
+		fewer = append(fewer, x)
+	}
+	return fewer, append(more, hidden...)
 }
 
 // sitesText lists the sites that are shown, and counts the others.
