@@ -49,6 +49,9 @@ type Repository struct {
 	Pins, Holds bool
 	// Redated is the number of older images that have a tag, and were pinned after the newest one was pushed.
 	Redated int
+	// Describe, if set, fills in all fields but Name, Own and Holds. It is called only if a rule applies to the repository.
+	// If it returns false, the repository is not judged.
+	Describe func(*Repository) bool
 }
 
 // Finding is something that works against fanout.
@@ -95,6 +98,9 @@ func judgeProject(cfg *config.Config, p Project) (out []Finding) {
 	}
 	for _, repo := range repositories {
 		c := repoCase{cfg, repo, rulesFor(p.Retention, repo.Name), rulesFor(p.Immutable, repo.Name)}
+		if repo.Describe != nil && (len(c.retention)+len(c.immutable) == 0 || !repo.Describe(&c.Repository)) {
+			continue
+		}
 		for _, f := range c.judge() {
 			switch i := slices.IndexFunc(out, func(g Finding) bool { return g.Fix == f.Fix }); {
 			case f.Problem == "":

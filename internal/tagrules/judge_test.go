@@ -160,3 +160,19 @@ func TestExamine(t *testing.T) {
 		t.Errorf("%+v", found)
 	}
 }
+
+// TestJudge_Describe: the images of a repository are read only if a rule applies to it.
+func TestJudge_Describe(t *testing.T) {
+	var read []string
+	repository := func(name string) []Repository {
+		return []Repository{{Name: name, Describe: func(r *Repository) bool {
+			read, r.Images = append(read, r.Name), [][]string{{"1.0"}}
+			return true
+		}}}
+	}
+	retention, _ := parse("nDaysSinceLastPush 7")
+	found := Judge(&config.Config{}, []Project{{"a", nil, nil, repository("free")}, {"b", retention, nil, repository("ruled")}})
+	if len(found) == 0 || fmt.Sprint(read) != "[ruled]" {
+		t.Errorf("found %+v after reading %v", found, read)
+	}
+}

@@ -3,7 +3,7 @@ package diagnose
 import (
 	"context"
 	"errors"
-	"maps"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -23,6 +23,8 @@ const (
 	rulesTimeout = 10 * time.Second
 	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
 	maxFindings, maxLatent = 10, 2
+	// maxJudged is about how many tags are compared with the rules.
+	maxJudged = 50_000
 )
 
 // checkTagRules names the rules for retention and immutable tags that work against this agent.
@@ -34,9 +36,10 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		return nil // CheckHarbor reports the error
 	}
 	var findings []tagrules.Finding
+	var skipped int
 	projects, err := client.ProjectDetails(ctx)
 	if err == nil {
-		findings, err = tagrules.Examine(ctx, client, d.Config, projects, d.usage())
+		findings, err = tagrules.Examine(ctx, client, d.Config, projects, d.usage(&skipped))
 	}
 	var out []Check
 	var latent []string
@@ -50,6 +53,10 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	if more := len(out) - maxFindings; more > 0 {
 		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+phrase.Count(more, "further problem"),
 			"change the rules above, and run doctor again"))
+	}
+	if skipped > 0 {
+		out = append(out, Unknown(rulesInHarbor, fmt.Sprintf("they were compared with the first repositories of each "+
+			"project, but not with the other %d", skipped)))
 	}
 	refusal := new(harbor.Error)
 	switch {
@@ -68,21 +75,36 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	return []Check{ok(rulesInHarbor, detail)}
 }
 
-// usage returns what this site keeps in each repository, by the names in its registry.
-func (d *Doctor) usage() tagrules.Usage {
-	snap, records := d.Desired.Catalog(), map[string][]*catalogv1.Record{}
-	for raw := range snap.Records() {
-		if !catalog.Tombstone(raw) && catalog.SignedDigest(raw.GetTag()) == "" && d.Desired.KeepsIn(snap, catalog.RefOf(raw)) {
-			records[raw.GetRepository()] = append(records[raw.GetRepository()], raw)
-		}
+// usage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
+// of maxJudged, and skipped counts the repositories beyond that.
+func (d *Doctor) usage(skipped *int) tagrules.Usage {
+	snap, held := d.Desired.Catalog(), d.holdTags()
+	kept := func(raw *catalogv1.Record) bool {
+		return !catalog.Tombstone(raw) && catalog.SignedDigest(raw.GetTag()) == "" && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
 	}
-	held := d.holdTags()
-	used := tagrules.Usage{}
-	for _, repo := range slices.Sorted(maps.Keys(records)) {
-		r := describeRepository(records[repo], d.Config.Group)
-		r.Name, r.Holds = d.Explainer.Names.Rules.Name(repo), held[repo]
-		r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
-		used.Add(r)
+	used, read := tagrules.Usage{}, map[string]int{}
+	for repo := range snap.Repositories("**") {
+		name := d.Explainer.Names.Rules.Name(repo)
+		project, _, _ := strings.Cut(name, "/")
+		describe := func(r *tagrules.Repository) bool {
+			if read[project] > maxJudged/len(used) {
+				*skipped++
+				return false
+			}
+			records := slices.Collect(snap.Repository(repo))
+			read[project] += len(records)
+			records = slices.DeleteFunc(records, func(raw *catalogv1.Record) bool { return !kept(raw) })
+			x := describeRepository(records, d.Config.Group)
+			r.Images, r.Moving, r.Pins, r.Redated = x.Images, x.Moving, x.Pins, x.Redated
+			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
+			return true
+		}
+		for raw := range snap.Repository(repo) {
+			if kept(raw) {
+				used.Add(tagrules.Repository{Name: name, Holds: held[repo], Describe: describe})
+				break
+			}
+		}
 	}
 	return used
 }
