@@ -34,11 +34,4 @@ func (t tables) Access() *catalogv1.Access { return t.a.Node.Catalog().Access() 
 func (t tables) Rollout(id string) *catalogv1.Rollout { return t.a.Node.Catalog().Rollout(id) }
 
 // GroupOf implements guard.Tables.
-func (t tables) GroupOf(site string) string {
-	for _, s := range t.a.Node.Health().Sites {
-		if s.GetSite() == site {
-			return s.GetGroup()
-		}
-	}
-	return ""
-}
+func (t tables) GroupOf(site string) string { return t.a.Node.SiteHealth(site).GetGroup() }

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
@@ -141,7 +140,7 @@ func (a *Agent) checks() map[string]string {
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.
 func (a *Agent) hasReported() bool {
 	if !a.reported.Load() && a.health.Started() {
-		h := overview.FindSite(a.Node.Health(), a.Config.Site)
+		h := a.Node.SiteHealth(a.Config.Site)
 		a.reported.Store(h.GetState() != "unknown" && !h.GetStarting())
 	}
 	return a.reported.Load()

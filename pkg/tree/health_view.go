@@ -115,6 +115,19 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	return v
 }
 
+// SiteHealth returns one site as Health does, or nil. It is much cheaper. Read only.
+func (n *Node) SiteHealth(site string) *treev1.SiteHealth {
+	if h := n.healthTable().ReadSite(site); h != nil {
+		return h
+	}
+	for _, h := range n.Health().Sites { // it may be in the catalog without having reported
+		if h.Site == site {
+			return h
+		}
+	}
+	return nil
+}
+
 // PendingAt returns the pending refs that a site lists, ordered by ref. There may be more: see PendingRefsAt.
 // Read only.
 func (n *Node) PendingAt(site string) []*treev1.PendingRef { return n.healthTable().PendingRefs(site) }

@@ -59,6 +59,8 @@ type leadership struct {
 	// pruneNext is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
 	pruneNext time.Time
 	prune     *catalogv1.Prune
+	// groupsAgree is what groupChanges has read when it last found none; used by reconcile only.
+	groupsAgree []any
 
 	mu        sync.Mutex
 	followers map[string]*follower

@@ -139,7 +139,24 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 	if prune := l.prunableNow(snap); prune != nil {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
-	return append(changes, l.groupChanges(snap, maxBatch-len(changes))...)
+	return append(changes, l.newGroupChanges(snap, maxBatch-len(changes))...)
+}
+
+// newGroupChanges is groupChanges, unless that has found none and nothing that it reads has changed since. Each push
+// changes the health of all groups, and comparing them takes long.
+func (l *leadership) newGroupChanges(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
+	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.n.cfg.Timeouts.Grace}
+	for g := range snap.Groups() {
+		inputs = append(inputs, g)
+	}
+	if limit <= 0 || slices.Equal(inputs, l.groupsAgree) {
+		return nil
+	}
+	changes := l.groupChanges(snap, limit)
+	if len(changes) == 0 {
+		l.groupsAgree = inputs
+	}
+	return changes
 }
 
 func setGroup(g *catalogv1.Group) *catalogv1.Change {

@@ -69,7 +69,7 @@ func (p *Parts) findSubject(view tree.HealthView, name string) (subject, error) 
 		}
 		return found[0], nil
 	case 0:
-		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), p.Overview.RefNames())
+		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), p.Overview.RefsLike(name))
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+p.Overview.WhyIncomplete())
 	}

@@ -20,7 +20,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -72,7 +71,7 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 		return s.Parts.verifyHere(ctx, req, actor, stream.Send)
 	}
 	err = streamAtRoot(s, actor, askRoot, req, stream, adminv1.AdminServiceClient.Verify, func() error {
-		if h := overview.FindSite(s.Parts.Node.Health(), req.GetSite()); h != nil {
+		if h := s.Parts.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
 		if req.GetSite() != "" {

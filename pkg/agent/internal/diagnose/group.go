@@ -183,7 +183,7 @@ func (d *Doctor) FixUnreachable(site string) string {
 	if t := d.Sites.Refused(site); t != nil {
 		return t.GetMend()
 	}
-	if h := overview.FindSite(d.Node.Health(), site); h != nil && tree.Diverged(h) { // known at the root
+	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
 		return overview.UnreachableSite(h).GetMend()
 	}
 	fix := "start the agent of " + site +

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -37,7 +38,7 @@ const (
 type meaning struct {
 	o    *Overview
 	snap *catalog.Snapshot
-	view tree.HealthView
+	view func() tree.HealthView // most requests need none
 	use  use
 }
 
@@ -49,7 +50,8 @@ func (o *Overview) Understand(req any) error {
 	if !ok {
 		return nil
 	}
-	n := meaning{o: o, snap: o.Node.Catalog(), view: o.Node.Health(), use: changes}
+	n := meaning{o: o, snap: o.Node.Catalog(), use: changes,
+		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() })}
 	switch req.(type) {
 	case *adminv1.WhereRequest, *adminv1.WhyRequest, *adminv1.ImagesRequest, *adminv1.DescribeRequest,
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
@@ -123,7 +125,7 @@ func ambiguous(text string, found []string) error {
 
 // group returns the path of a group, of which only the last parts may be given.
 func (n meaning) group(text string) (string, error) {
-	switch found := groupsNamed(n.view, text); len(found) {
+	switch found := groupsNamed(n.view(), text); len(found) {
 	case 0:
 		return text, nil
 	case 1:
@@ -185,12 +187,10 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 		}
 	}
 	var found []string
-	last := ""
-	for rec := range n.snap.Records() { // by repository
-		if r := rec.GetRepository(); r != last && matches(r) {
-			found = append(found, r)
+	for repository := range n.snap.Repositories("**") {
+		if matches(repository) {
+			found = append(found, repository)
 		}
-		last = rec.GetRepository()
 	}
 	switch {
 	case len(found) > 1:
@@ -209,7 +209,7 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 
 // isRegistry reports whether a site's registry has a host name.
 func (n meaning) isRegistry(host string) bool {
-	return slices.ContainsFunc(n.view.Sites, func(h *treev1.SiteHealth) bool {
+	return slices.ContainsFunc(n.view().Sites, func(h *treev1.SiteHealth) bool {
 		at := h.GetRegistry()
 		if _, rest, ok := strings.Cut(at, "://"); ok {
 			at = rest
@@ -223,7 +223,7 @@ func (n meaning) isRegistry(host string) bool {
 // rules returns the different rules by which sites name repositories in their registries.
 func (n meaning) rules() (out []*rename.Map) {
 	seen := map[string]bool{}
-	for _, h := range n.view.Sites {
+	for _, h := range n.view().Sites {
 		if key := fmt.Sprint(h.GetRegistryNames()); len(h.GetRegistryNames()) > 0 && !seen[key] {
 			seen[key] = true
 			out = append(out, naming.RulesAt(h))
@@ -319,7 +319,7 @@ func (n meaning) lacked(text, at string) string {
 		return text
 	}
 	group := ""
-	if FindSite(n.view, at) == nil {
+	if FindSite(n.view(), at) == nil {
 		group, _ = n.group(at) // site returns the error
 	}
 	for part := range slices.Chunk(n.liveTags(text), countBatch) {
@@ -347,7 +347,7 @@ func (n meaning) lacked(text, at string) string {
 func (n meaning) any(text string) (string, error) {
 	exists := func(name string) bool {
 		_, ref := n.o.FindRef(name)
-		return ref || slices.Contains(GroupNames(n.view), name) || FindSite(n.view, name) != nil
+		return ref || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
 	}
 	kind, name, prefixed := strings.Cut(text, "/")
 	if prefixed = prefixed && (kind == "group" || kind == "site" || kind == "ref"); !prefixed {
@@ -373,17 +373,17 @@ func (n meaning) any(text string) (string, error) {
 // site replaces a group that is named instead of a site by the site of that group that is furthest from having the
 // ref. Only the root knows which one that is.
 func (n meaning) site(r *adminv1.WhyRequest) error {
-	if r.GetSite() == "" || FindSite(n.view, r.GetSite()) != nil {
+	if r.GetSite() == "" || FindSite(n.view(), r.GetSite()) != nil {
 		return nil
 	}
 	ref, ok := n.o.FindRef(r.GetRef())
 	group, err := n.group(r.GetSite())
-	if err != nil || !slices.Contains(GroupNames(n.view), group) || !n.o.Node.IsRoot() {
+	if err != nil || !slices.Contains(GroupNames(n.view()), group) || !n.o.Node.IsRoot() {
 		return err
 	}
 	if !ok {
 		// The call asks the registries of headquarters for the ref, or says what is wrong with it. No site has it yet.
-		for _, h := range n.view.Sites {
+		for _, h := range n.view().Sites {
 			if h.GetGroup() != group {
 				continue
 			}
@@ -395,7 +395,7 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 	}
 	rec, _ := n.snap.Get(ref)
 	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec) {
-		if s.GetGroup() == group && (FindSite(n.view, r.GetSite()) == nil || s.GetState() != "delivered") {
+		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || s.GetState() != "delivered") {
 			if r.Site = s.GetSite(); s.GetState() != "delivered" {
 				return nil
 			}

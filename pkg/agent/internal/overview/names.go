@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -13,6 +14,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -23,8 +25,8 @@ import (
 const (
 	// maxNearest bounds the names that are offered in place of an unknown one.
 	maxNearest = 3
-	// maxNames bounds the refs that are compared with an unknown name.
-	maxNames = 50_000
+	// maxNames bounds the refs of a repository that are compared with an unknown name.
+	maxNames = 10_000
 )
 
 // FindSite returns a site that is known here, or nil.
@@ -74,14 +76,27 @@ func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
 	return ref, ok
 }
 
-// RefNames returns the refs of the catalog, up to a limit.
-func (o *Overview) RefNames() (names []string) {
-	for rec := range o.Node.Catalog().Records() {
-		if len(names) == maxNames {
-			break
-		}
-		if !catalog.Tombstone(rec) {
-			names = append(names, catalog.RefOf(rec).String())
+// RefsLike returns refs of the catalog that a name may be meant as: those of its repository, or else of repositories
+// with similar names.
+func (o *Overview) RefsLike(name string) []string {
+	snap, repository := o.Node.Catalog(), pasted.Parse(name).Whole()
+	if own := refsIn(snap, repository); len(own) > 0 {
+		return own
+	}
+	return refsIn(snap, nearest(repository, slices.Collect(snap.Repositories("**")))...)
+}
+
+// refsIn returns the refs of repositories, up to a limit for each.
+func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
+	for _, repository := range repositories {
+		n := 0
+		for rec := range snap.Repository(repository) {
+			if n++; n > maxNames {
+				break
+			}
+			if !catalog.Tombstone(rec) {
+				names = append(names, catalog.RefOf(rec).String())
+			}
 		}
 	}
 	return names
@@ -221,18 +236,10 @@ func (o *Overview) Swapped(view tree.HealthView, ref catalog.Ref, site string) e
 
 // Nearby names refs that are similar to an unknown one, from the same repository if that is known. It may be empty.
 func (o *Overview) Nearby(ref catalog.Ref) string {
-	names := o.RefNames()
-	own := slices.DeleteFunc(slices.Clone(names), func(n string) bool {
-		return !strings.HasPrefix(n,
-			ref.Repository+":")
-	})
+	names := o.RefsLike(ref.String())
 	near := nearest(ref.String(), names)
-	if len(own) > 0 {
-		slices.SortStableFunc(own, func(x, y string) int {
-			return cmp.Compare(distance(ref.String(), x),
-				distance(ref.String(), y))
-		})
-		near = own[:min(len(own), maxNearest)]
+	if len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":") {
+		near = nearestWithin(ref.String(), names, math.MaxInt)
 	}
 	if len(near) == 0 {
 		return ""
@@ -242,6 +249,11 @@ func (o *Overview) Nearby(ref catalog.Ref) string {
 
 // nearest returns the known names that are most similar to a name, best first. Names that differ too much are left out.
 func nearest(name string, known []string) []string {
+	return nearestWithin(name, known, max(2, len(name)/3))
+}
+
+// nearestWithin is nearest with the largest distance of names that do not contain each other.
+func nearestWithin(name string, known []string, most int) []string {
 	type candidate struct {
 		name     string
 		distance int
@@ -250,7 +262,7 @@ func nearest(name string, known []string) []string {
 	for _, k := range known {
 		d := distance(name, k)
 		contained := len(name) >= 2 && (strings.Contains(k, name) || strings.Contains(name, k))
-		if d <= max(2, len(name)/3) || contained {
+		if d <= most || contained {
 			found = append(found, candidate{k, d})
 		}
 	}

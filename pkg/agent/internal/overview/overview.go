@@ -51,6 +51,9 @@ type Deps struct {
 type Overview struct {
 	Deps
 
+	// Ready asks sites whether they are ready for a rollout.
+	Ready Poller
+
 	shown *shown
 }
 

@@ -62,7 +62,7 @@ func (o *Overview) Away(h *treev1.SiteHealth) *treev1.Trouble {
 
 // Refused returns why the others refuse a site, though its agent may run; nil: no reason is known.
 func (o *Overview) Refused(site string) *treev1.Trouble {
-	h := FindSite(o.Node.Health(), site)
+	h := o.Node.SiteHealth(site)
 	if h == nil { // only the root knows more
 		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
 	}

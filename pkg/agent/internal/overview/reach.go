@@ -28,11 +28,10 @@ func (o *Overview) Reach(ctx context.Context, site string) (adminv1.AdminService
 		}
 		return adminv1.NewAdminServiceClient(conn), nil
 	}
-	view := o.Node.Health()
-	h := FindSite(view, site)
+	h := o.Node.SiteHealth(site)
 	switch {
 	case h == nil:
-		return nil, o.UnknownSite(view, site, "verify")
+		return nil, o.UnknownSite(o.Node.Health(), site, "verify")
 	case h.GetGroup() == o.Config.Group:
 		return nil, status.Errorf(codes.Unavailable,
 			"the fabric address of %s is not known; its agent has not joined yet", site)

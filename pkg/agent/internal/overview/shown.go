@@ -6,7 +6,6 @@ import (
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -16,11 +15,9 @@ const (
 	// shownTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
 	shownTimeout = 3 * time.Second
 	siteTimeout  = 2 * time.Second
-	// askedAtOnce bounds the sites that are asked at the same time.
-	askedAtOnce = 64
 	// askedPerSecond bounds the sites that are asked for all users together, of which askedBurst may come at once.
 	askedPerSecond = 50
-	askedBurst     = 500
+	askedBurst     = 1000
 	// refsAtOnce bounds the refs in one request.
 	refsAtOnce = 100
 	// maxShown bounds the replies in memory.
@@ -71,6 +68,7 @@ type shown struct {
 
 	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
 	limit   *rate.Limiter
+	poller  Poller
 	replies *lru.Cache[question, reply]
 }
 
@@ -114,8 +112,8 @@ func (s *shown) refresh(ctx context.Context, questions []question, known func(qu
 	case <-ctx.Done():
 		return
 	}
-	var all errgroup.Group
-	all.SetLimit(askedAtOnce)
+	var sites []string
+	var asked [][]question
 	for len(questions) > 0 {
 		n := 1
 		for n < len(questions) && questions[n].site == questions[0].site {
@@ -134,22 +132,29 @@ func (s *shown) refresh(ctx context.Context, questions []question, known func(qu
 		if ctx.Err() != nil || !s.limit.Allow() {
 			break
 		}
-		all.Go(func() error { s.askSite(ctx, open); return nil })
+		sites, asked = append(sites, open[0].site), append(asked, open)
 	}
-	_ = all.Wait() // each site has its own error
+	answers := Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
+		return nil, s.askSite(ctx, asked[i])
+	})
+	for i, a := range answers {
+		for _, q := range asked[i] {
+			if !a.Done && ctx.Err() == nil && !known(q) { // so that nobody else waits for it
+				s.replies.Add(q, reply{at: time.Now(), failed: true})
+			}
+		}
+	}
 }
 
-// askSite asks one site.
-func (s *shown) askSite(ctx context.Context, questions []question) {
-	ctx, cancel := context.WithTimeout(ctx, siteTimeout)
-	defer cancel()
+// askSite asks one site, and stores its replies.
+func (s *shown) askSite(ctx context.Context, questions []question) error {
 	refs := make([]string, len(questions))
 	for i, q := range questions {
 		refs[i] = q.ref
 	}
 	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
 	if errors.Is(ctx.Err(), context.Canceled) {
-		return // the user has left
+		return ctx.Err() // the user has left
 	}
 	byRef := map[string]trust.Receipt{}
 	for _, r := range receipts {
@@ -159,4 +164,5 @@ func (s *shown) askSite(ctx context.Context, questions []question) {
 		r, ok := byRef[q.ref]
 		s.replies.Add(q, reply{at: time.Now(), failed: err != nil || !ok, receipt: r})
 	}
+	return err
 }

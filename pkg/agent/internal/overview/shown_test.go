@@ -72,6 +72,7 @@ func TestShown_Silent(t *testing.T) {
 		if got := len(s.get(t.Context(), ask200(), false)); got != 198 || time.Since(began) > 0 {
 			t.Errorf("%d sites have answered after another %v", got, time.Since(began))
 		}
+		time.Sleep(siteTimeout) // the question that is still open ends
 	})
 }
 

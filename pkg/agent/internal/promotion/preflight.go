@@ -7,7 +7,6 @@ import (
 	"math"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -32,8 +31,6 @@ const (
 	preflightTimeout = 20 * time.Second
 	// readyTimeout bounds the question to one of them.
 	readyTimeout = 10 * time.Second
-	// preflightAtOnce bounds the sites that are asked at the same time.
-	preflightAtOnce = 32
 )
 
 // content is what an item of a rollout brings.
@@ -117,54 +114,55 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 func (pl *Planner) askAllReady(
 	ctx context.Context, sites []*adminv1.PreflightSite, needs [][]*adminv1.Need, actor string,
 ) []int64 {
-	actx, cancel := context.WithTimeout(ctx, preflightTimeout)
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	rates := make([]int64, len(sites))
-	var g errgroup.Group
-	g.SetLimit(preflightAtOnce)
+	names, rates := make([]string, len(sites)), make([]int64, len(sites))
 	for i, site := range sites {
-		g.Go(func() error {
-			if actx.Err() != nil {
-				site.Checks = []*adminv1.Check{diagnose.Unknown("agent",
-					fmt.Sprintf("it was not asked, because the other sites took %s", preflightTimeout)).Message()}
-				return nil
-			}
-			r := pl.askReady(actx, site.GetSite(), actor, needs[i])
-			site.Checks, rates[i], site.MixedSeconds = r.GetChecks(), r.GetRate(), r.GetMixedSeconds()
-			return nil
-		})
+		names[i] = site.GetSite()
 	}
-	_ = g.Wait() // each site has its own result
+	began := time.Now()
+	answers := overview.Poll(ctx, &pl.Overview.Ready, names, readyTimeout,
+		func(ctx context.Context, i int) (*adminv1.ReadyResponse, error) {
+			return pl.askReady(ctx, names[i], actor, needs[i])
+		})
+	for i, a := range answers {
+		site := sites[i]
+		site.Checks, rates[i], site.MixedSeconds = a.Value.GetChecks(), a.Value.GetRate(), a.Value.GetMixedSeconds()
+		if !a.Done {
+			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
+				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
+				"run the preview again in ten seconds: it then waits for a site that is only slow; else check its agent and "+
+					"the network to it").Message()}
+		} else if a.Err != nil {
+			site.Checks = []*adminv1.Check{pl.notAsked(names[i], a.Err).Message()}
+		}
+	}
 	return rates
 }
 
-// askReady asks a site whether it is ready. If it can't be asked, the answer says why.
-func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*adminv1.Need) *adminv1.ReadyResponse {
+// askReady asks a site whether it is ready.
+func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*adminv1.Need) (*adminv1.ReadyResponse, error) {
 	if site == pl.Config.Site {
-		return pl.Doctor.Readiness(ctx, needs)
+		return pl.Doctor.Readiness(ctx, needs), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
-	defer cancel()
 	client, err := pl.Overview.Reach(ctx, site)
-	var r *adminv1.ReadyResponse
-	if err == nil {
-		r, err = client.Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
+	if err != nil {
+		return nil, err
 	}
-	var c diagnose.Check
+	return client.Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
+}
+
+// notAsked is the check of a site that can't be asked.
+func (pl *Planner) notAsked(site string, err error) diagnose.Check {
 	switch status.Code(err) {
-	case codes.OK:
-		return r
 	case codes.Unimplemented:
-		c = diagnose.Unknown("agent", "its agent, or one on the route to it, has a version that does not support this check")
+		return diagnose.Unknown("agent", "its agent, or one on the route to it, has a version that does not support this check")
 	case codes.DeadlineExceeded:
-		c = diagnose.Fail("agent", fmt.Sprintf("it did not answer within %s", readyTimeout),
-			pl.Doctor.FixUnreachable(site))
-	default:
-		c = diagnose.Fail("agent", "it can't be asked ("+words.CallError(err)+")",
-			cmp.Or(pl.Overview.Refused(site).GetMend(), "start its agent, or fix the network to it")+
-				"; else the rollout waits for it or skips it, as onOffline says")
+		return diagnose.Fail("agent", fmt.Sprintf("it did not answer within %s", readyTimeout), pl.Doctor.FixUnreachable(site))
 	}
-	return &adminv1.ReadyResponse{Site: site, Checks: []*adminv1.Check{c.Message()}}
+	return diagnose.Fail("agent", "it can't be asked ("+words.CallError(err)+")",
+		cmp.Or(pl.Overview.Refused(site).GetMend(), "start its agent, or fix the network to it")+
+			"; else the rollout waits for it or skips it, as onOffline says")
 }
 
 // estimate sets how long each site needs for what it lacks: -1 if that is not known. Content passes through the

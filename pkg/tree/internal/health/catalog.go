@@ -1,6 +1,7 @@
 package health
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -31,6 +32,22 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
 	return out
+}
+
+// Shape returns a number that changes whenever the result of GroupsBelow does. A push does not change it.
+func (t *Table) Shape() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.shape
+}
+
+// sameShape reports whether a report on a group has the same as its entry in all that the catalog stores, and in
+// whether the group is away.
+func sameShape(e *entry, g *treev1.GroupHealth) bool {
+	was, _ := e.msg.(*treev1.GroupHealth)
+	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
+		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) &&
+		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
 }
 
 // OfGroup returns the health of a group as far as the catalog has it. It has no state.

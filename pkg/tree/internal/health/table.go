@@ -115,6 +115,7 @@ type Table struct {
 	seq     uint64
 	floor   uint64 // removals up to here are no longer stored
 	gone    int
+	shape   uint64 // see Shape
 	groups  map[string]*entry
 	sites   map[string]*entry
 	pending map[string]map[string]*entry
@@ -156,6 +157,9 @@ func (t *Table) bump(e *entry) {
 
 // set stores a message in an entry, and reports whether anything changed.
 func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
+	if g, ok := msg.(*treev1.GroupHealth); ok && (e.via != via || !sameShape(e, g)) {
+		t.shape++
+	}
 	t.setSource(e, via)
 	if !e.gone && e.seq != 0 && proto.Equal(e.msg, msg) {
 		return false
@@ -224,7 +228,9 @@ func (t *Table) remove(e *entry) {
 	switch e.kind {
 	case siteEntry:
 		t.removeAll(t.pending[e.name])
-	case groupEntry, pendingEntry:
+	case groupEntry:
+		t.shape++
+	case pendingEntry:
 	}
 }
 
@@ -411,6 +417,7 @@ func (t *Table) Leave(s *Source, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s.live = false
+	t.shape++
 	at := timestamppb.New(s.contact)
 	for _, e := range t.sites {
 		if e.via == s && !e.gone {

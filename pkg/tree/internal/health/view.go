@@ -64,12 +64,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 		if len(refs) > 0 {
 			pending.indexes[e.name] = t.readIndex(e.name)
 		}
-		h := t.withIndex(t.unlessCloned(e.msg.(*treev1.SiteHealth)))
-		if at := e.contact(h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
-			h = proto.CloneOf(h)
-			h.LastContact = at
-		}
-		sites = append(sites, h)
+		sites = append(sites, t.readSite(e))
 	}
 	for _, ref := range refs {
 		key := ref.String()
@@ -83,6 +78,25 @@ func (t *Table) Read(refs []catalog.Ref) (
 		}
 	}
 	return groups, sites, pending
+}
+
+// ReadSite returns a site as Read does, or nil.
+func (t *Table) ReadSite(site string) *treev1.SiteHealth {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.sites[site]; e.known() {
+		return t.readSite(e)
+	}
+	return nil
+}
+
+func (t *Table) readSite(e *entry) *treev1.SiteHealth {
+	h := t.withIndex(t.unlessCloned(e.msg.(*treev1.SiteHealth)))
+	if at := e.contact(h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
+		h = proto.CloneOf(h)
+		h.LastContact = at
+	}
+	return h
 }
 
 // PendingRefs returns the refs that a site lists, ordered by ref.
