@@ -77,9 +77,9 @@ sim: ## real agents in virtual time, with a workload and faults drawn from SEED=
 	$(GO) test -run '^TestSim$$' -count 1 -timeout 0 -v -artifacts ./internal/sim -sim.seed=$(SEED) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
-SCENARIOS ?= steady burst release backlog failover
+SCENARIOS ?= steady burst release backlog failover rest people
 .PHONY: sim-scale
-sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover"
+sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest people"
 	@for scenario in $(SCENARIOS); do \
 		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/sim \
 			-sim.stall=10m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \

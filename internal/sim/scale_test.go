@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -10,6 +11,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -48,6 +52,8 @@ func TestScale(t *testing.T) {
 	run("release", (*largeTree).release)
 	run("backlog", (*largeTree).backlog)
 	run("failover", (*largeTree).failover)
+	run("rest", (*largeTree).rest)
+	run("people", (*largeTree).people)
 }
 
 // largeTree is a run that notes when each site shows each tag.
@@ -71,6 +77,7 @@ func startLargeTree(s *sim) *largeTree {
 	for _, t := range withRegistry(s.sites) {
 		t.registry.OnMove(func(name, digest string) {
 			t.checkMove(name, digest)
+			t.registry.Requests() // forgets them
 			s.locked(func() {
 				if times := x.shownAt[s.refs[name]]; times != nil {
 					times[t] = time.Now()
@@ -141,10 +148,13 @@ func (x *largeTree) printDelays(what string, since time.Time, refs []*ref, sites
 			delays, last = append(delays, shown-max(x.shownAt[f][x.entry].Sub(since), 0)), max(last, shown)
 		}
 	}
-	slices.Sort(delays)
-	percentile := func(p int) float64 { return delays[(len(delays)*p+99)/100-1].Seconds() }
-	x.t.Logf("from %s until a site shows the image: median %.2f s, 99th percentile %.2f s, longest %.2f s; all after %.2f s",
-		what, percentile(50), percentile(99), percentile(100), last.Seconds())
+	x.t.Logf("from %s until a site shows the image: %s; all after %.2f s", what, percentiles(delays), last.Seconds())
+}
+
+func percentiles(list []time.Duration) string {
+	slices.Sort(list)
+	at := func(p int) float64 { return list[(len(list)*p+99)/100-1].Seconds() }
+	return fmt.Sprintf("median %.2f s, 99th percentile %.2f s, longest %.2f s", at(50), at(99), at(100))
 }
 
 // below returns the sites below headquarters.
@@ -243,8 +253,43 @@ func (x *largeTree) backlog() {
 		for _, t := range away {
 			t.group.uplink.Heal()
 		}
-		x.printDelays("the return", time.Now(), refs, away)
+		began := time.Now()
+		connected := x.firstBytes(away)
+		x.printDelays("the return", began, refs, away)
+		x.printCatchUp(began, connected, refs)
 	})
+}
+
+// firstBytes waits until the links of the sites carry something, and returns when each began to.
+func (x *largeTree) firstBytes(sites []*site) map[*site]time.Time {
+	before, at := map[*site]int64{}, map[*site]time.Time{}
+	for _, t := range sites {
+		before[t] = t.group.traffic.carried()
+	}
+	for began := time.Now(); len(at) < len(sites) && time.Since(began) < *patience; x.sleep(10 * time.Millisecond) {
+		for _, t := range sites {
+			if at[t].IsZero() && t.group.traffic.carried() > before[t] {
+				at[t] = time.Now()
+			}
+		}
+	}
+	return at
+}
+
+// printCatchUp prints how long sites took to connect again, and from then until they showed all refs.
+func (x *largeTree) printCatchUp(since time.Time, connected map[*site]time.Time, refs []*ref) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	var pauses, transfers []time.Duration
+	for t, at := range connected {
+		var last time.Duration
+		for _, f := range refs {
+			last = max(last, x.shownAt[f][t].Sub(at))
+		}
+		pauses, transfers = append(pauses, at.Sub(since)), append(transfers, last)
+	}
+	x.t.Logf("from the return until a city connects: %s", percentiles(pauses))
+	x.t.Logf("from then until it shows all images: %s", percentiles(transfers))
 }
 
 // failover powers off the leader of headquarters after a quarter of the pushes. It returns when all have arrived.
@@ -266,4 +311,59 @@ func (x *largeTree) failover() {
 		fault.Wait()
 		leader.boot()
 	})
+}
+
+// rest measures a minute in which nothing happens, after the pauses between heartbeats have grown.
+func (x *largeTree) rest() {
+	x.sleep(30 * time.Second)
+	x.measure("a minute at rest", func() { x.sleep(time.Minute) })
+}
+
+// people asks headquarters what people ask, while some sites are away, hang or fail.
+func (x *largeTree) people() {
+	gone, hanging, failing := x.cities[0], x.cities[len(x.cities)/2], x.cities[len(x.cities)-1]
+	gone.uplink.Cut()
+	failing.sites[0].registry.Stop()
+	img := x.smallImage(stagedProject+"web", 1, scaleLayer)
+	x.publish(rand.New(rand.NewPCG(1, 1)), x.ref(img.repo+":v1"), img)
+	ref := x.pushMany(1, 0, scaleLayer)[0].name
+	x.sleep(10 * time.Second)
+	hanging.uplink.Silence() // nobody knows that yet
+	root := x.root(x.hq()).running()
+	timed := func(what string, call func(context.Context) (proto.Message, error)) {
+		x.sleep(4 * time.Second) // answers of sites are remembered for less
+		ctx, cancel := x.call()
+		defer cancel()
+		began := time.Now()
+		cpu0, _ := x.usage()
+		answer, err := call(ctx)
+		x.must(err)
+		cpu, _ := x.usage()
+		x.t.Logf("%s: %.2f s of virtual time, %.2f s of processor time at all sites, %d kB", what,
+			time.Since(began).Seconds(), (cpu - cpu0).Seconds(), proto.Size(answer)/1000)
+	}
+	timed("tree", first(root.Tree, &adminv1.TreeRequest{}))
+	timed("where", first(root.Where, &adminv1.WhereRequest{Ref: ref}))
+	timed("doctor", first(root.Doctor, &adminv1.DoctorRequest{Here: true}))
+	timed("why", func(ctx context.Context) (proto.Message, error) {
+		return root.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: failing.sites[0].name})
+	})
+	timed("the preview of promote", func(ctx context.Context) (proto.Message, error) {
+		return root.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{img.repo + ":v1"}, As: "live",
+			Plan: []byte(scalePlan), DryRun: true})
+	})
+}
+
+// first returns a function that calls a method with a stream, and returns its first message.
+func first[Request, Response any](
+	method func(context.Context, Request, ...grpc.CallOption) (grpc.ServerStreamingClient[Response], error), req Request,
+) func(context.Context) (proto.Message, error) {
+	return func(ctx context.Context) (proto.Message, error) {
+		stream, err := method(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		answer, err := stream.Recv()
+		return any(answer).(proto.Message), err
+	}
 }
