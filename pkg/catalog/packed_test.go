@@ -90,6 +90,12 @@ func checkRecordSet(t *rapid.T, set recordSet, model map[Ref]*catalogv1.Record) 
 	same("Records", slices.Collect(s.Records()), byRef, func(*catalogv1.Record) bool { return true })
 	same("Repository", slices.Collect(s.Repository("a")), byRef, func(r *catalogv1.Record) bool { return r.Repository == "a" })
 	same("InRollout", slices.Collect(s.InRollout("s")), byRef, func(r *catalogv1.Record) bool { return len(r.Releases) == 2 })
+	for _, rec := range byRef {
+		digest := rec.Target.Digest
+		same("Mentioning", slices.Collect(s.Mentioning(digest)), byRef, func(r *catalogv1.Record) bool {
+			return r.Target.Digest == digest || pack(r).has(flagWhole)
+		})
+	}
 	same("Since", slices.Collect(s.Since(9)), byRevision, func(r *catalogv1.Record) bool { return r.Revision > 9 })
 	same("Marked", slices.Collect(s.Marked()), byRevision, func(r *catalogv1.Record) bool { return r.Deleted || r.Releases != nil })
 	if want := len(slices.DeleteFunc(byRef, Tombstone)); s.Live() != want {
@@ -124,5 +130,22 @@ func BenchmarkRecordMemory(b *testing.B) {
 				b.ReportMetric(used/float64(n), "B/record")
 			})
 		}
+	}
+}
+
+// BenchmarkMentioning searches for a digest in all records.
+func BenchmarkMentioning(b *testing.B) {
+	for _, n := range []int{100_000, 1_000_000} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			m := New()
+			for i := range n {
+				m.put(usual(i))
+			}
+			for b.Loop() {
+				if found := slices.Collect(m.Snapshot().Mentioning(usual(7).Target.Digest)); len(found) != 1 {
+					b.Fatalf("found %d", len(found))
+				}
+			}
+		})
 	}
 }

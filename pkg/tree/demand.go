@@ -34,7 +34,7 @@ func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
 	for g := range snap.Groups() {
 		parts = append(parts, g)
 	}
-	return n.lastDemand.get(parts, n.demands(snap).union)
+	return n.lastDemand.get(parts, func() (*catalogv1.Scope, bool) { return n.demands(snap).union() })
 }
 
 // demandCache caches the last demand: it is read at every commit and rarely changes.

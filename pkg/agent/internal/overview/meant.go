@@ -247,7 +247,7 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	if rec, ok := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"}); ok && n.use == promotes && remembers(rec, digest) {
 		return repository, "latest", nil
 	}
-	records := n.snap.Records()
+	records := n.snap.Mentioning(digest)
 	if repository != "" {
 		records = n.snap.Repository(repository)
 	}

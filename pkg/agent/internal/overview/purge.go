@@ -28,7 +28,7 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 		}
 	}
 	purged := func(l *catalogv1.Release) bool { return slices.Contains(r.Purged, l.GetTarget().GetDigest()) }
-	for other := range o.Node.Catalog().Records() {
+	for other := range o.Node.Catalog().Mentioning(r.Purged...) {
 		if !slices.Contains(r.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
 			continue
 		}
