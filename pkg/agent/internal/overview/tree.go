@@ -177,6 +177,9 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	return longest
 }
 
+// maxLagRecords bounds the records that are searched for a lag. A group that lacks more is far behind in any case.
+const maxLagRecords = 2000
+
 // recordLag returns how long ago headquarters committed the first record after a revision that a group subscribes to,
 // or 0 if there is none.
 func (o *Overview) recordLag(group string, revision uint64) time.Duration {
@@ -188,8 +191,10 @@ func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 	if g, ok := snap.Group(group); ok && group != o.Config.Group {
 		demand = g.GetDemand()
 	}
+	read := 0
 	for rec := range snap.Since(revision) { // in the order of revisions
-		if at := rec.GetPublishedAt(); at.IsValid() && catalog.MatchScope(demand, rec.GetRepository()) {
+		read++
+		if at := rec.GetPublishedAt(); at.IsValid() && (read > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository())) {
 			return max(0, time.Since(at.AsTime()))
 		}
 	}
