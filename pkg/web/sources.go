@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -91,7 +92,7 @@ func sourceOf(name string, fabric Fabric) source {
 	return nil
 }
 
-// parts of a document by key.
+// parts of a document by key. A []byte is JSON already.
 type parts map[string]any
 
 func (p parts) put(key string, doc any) { p[key] = doc }
@@ -100,9 +101,12 @@ func (p parts) put(key string, doc any) { p[key] = doc }
 func (p parts) into(f *feed) error {
 	out := make(map[string][]byte, len(p))
 	for key, doc := range p {
-		b, err := marshal(doc)
-		if err != nil {
-			return err
+		b, encoded := doc.([]byte)
+		if !encoded {
+			var err error
+			if b, err = marshal(doc); err != nil {
+				return err
+			}
 		}
 		out[key] = b
 	}
@@ -139,17 +143,26 @@ type accessPart struct {
 // treeSource has a part for each group.
 func treeSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		held := map[string]view.Group{}
+		type sent struct {
+			group view.Group
+			json  []byte
+		}
+		held := map[string]sent{}
 		return fabric.Tree(ctx, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
 			doc := view.TreeOf(r)
 			p := parts{}
-			next := make(map[string]view.Group, len(doc.Groups))
+			next := make(map[string]sent, len(doc.Groups))
 			for _, g := range doc.Groups {
-				if old, ok := held[g.Group]; ok && sameButContact(old, g) {
-					g = old
+				part, ok := held[g.Group]
+				if !ok || !sameButContact(part.group, g) {
+					b, err := marshal(g)
+					if err != nil {
+						return err
+					}
+					part = sent{g, b}
 				}
-				next[g.Group] = g
-				p.put(g.Group, g)
+				next[g.Group] = part
+				p.put(g.Group, part.json)
 			}
 			held = next
 			if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
@@ -193,8 +206,7 @@ func sameButContact(old, new view.Group) bool {
 			return false
 		}
 	}
-	x, y := encoded(steady(old)), encoded(steady(new))
-	return x != "" && x == y
+	return reflect.DeepEqual(steady(old), steady(new))
 }
 
 func sameTime(a, b *time.Time) bool {
@@ -211,14 +223,6 @@ func sameDisk(a, b *view.Disk) bool {
 func steady(g view.Group) view.Group {
 	g.LastContact, g.LagSeconds, g.Members = nil, 0, nil
 	return g
-}
-
-func encoded(doc any) string {
-	b, err := marshal(doc)
-	if err != nil {
-		return ""
-	}
-	return string(b)
 }
 
 // rolloutParts splits a rollout, so that the progress of one group doesn't resend all others.

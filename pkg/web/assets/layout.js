@@ -3,7 +3,7 @@
 // On a wide screen, each level of the tree has a column. On a narrow one, groups are listed and indented. A
 // collapsed group shows the sites below it as small marks.
 
-import { severity, worst } from "./states.js";
+import { alarm, severity, worst } from "./states.js";
 import { nameOf, parentOf } from "./format.js";
 
 export const few = 24; // with up to this many groups, all get a full card
@@ -32,6 +32,7 @@ export function forest(groups) {
     }
     n.worstBelow = n.below.length > 0 ? worst(n.below.map((x) => x.state)) : undefined;
     n.worst = n.worstBelow && (severity[n.worstBelow] ?? 5) > (severity[n.state] ?? 5) ? n.worstBelow : n.state;
+    if (nodes.size > few) n.children.sort((a, b) => alarm(b.worst) - alarm(a.worst));
     n.below.sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5));
   };
   for (const n of tops) sum(n, 0);

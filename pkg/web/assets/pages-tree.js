@@ -3,10 +3,11 @@
 import { h, stateWord, swap, glyph } from "./dom.js";
 import { Diagram } from "./diagram.js";
 import { acceptedAt, away, cards, counts, groupsOf, inShadow, remaining, sitesOf } from "./fabric.js";
-import { severity } from "./states.js";
-import { ago, bytes, count, short, span, stamp, timeOfDay } from "./format.js";
+import { alarm, severity } from "./states.js";
+import { ago, bytes, count, parentOf, short, span, stamp, timeOfDay } from "./format.js";
 import { t, stateName } from "./words.js";
 import { facts, link, loading, refLink, section, table } from "./parts.js";
+import { few } from "./layout.js";
 import { needs } from "./needs.js";
 import { fixOf, original, reasonOf, said } from "./sentences.js";
 import { doing, reasonCell } from "./pages-why.js";
@@ -47,7 +48,7 @@ export function groupPage(live, path, go) {
       const groups = groupsOf(live.get("tree")), g = groups.find((x) => x.group === path);
       if (!live.get("tree")) return swap(el, loading());
       if (!g) return swap(el, h("h1", {}, path), h("p", {}, t("group.none")));
-      const below = groups.filter((x) => x.group.startsWith(path + "/"));
+      const all = groups.filter((x) => x.group.startsWith(path + "/")), below = all.length > few ? problemsAndChildren(all) : all;
       swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), stateWord(g.state, stateName(g.state)), accepted(g.members)),
         g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, said(g.reason)) : null, doing(groupFix(g)),
         facts([
@@ -59,9 +60,16 @@ export function groupPage(live, path, go) {
         section(t("group.members"), table([t("site"), t("site.state"), t("site.bytes"), t("site.rate"), t("reason")], g.members.map((m) => [
           [link("/site/" + m.site, m.site), m.site === g.root ? h("span", { class: "tag" }, t("root")) : null, m.site === g.carrier ? h("span", { class: "tag" }, t("carrier")) : null, inShadow(m) ? h("span", { class: "tag" }, t("shadow")) : null],
           [stateWord(m.state, stateName(m.state)), accepted([m])], m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–", m.rate > 0 ? t("rate", bytes(m.rate)) : "–", because(m)]))),
-        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [link("/group/" + x.group, x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"]))) : null);
+        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [link("/group/" + x.group, x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"])),
+          all.length > below.length ? h("p", { class: "quiet" }, t("group.folded", count(all.length - below.length))) : null) : null);
     },
   };
+}
+
+// problemsAndChildren returns the groups with a problem, and then the topmost of the others.
+function problemsAndChildren(groups) {
+  const paths = new Set(groups.map((x) => x.group));
+  return groups.filter((x) => alarm(x.state) > 0 || !paths.has(parentOf(x.group))).sort((a, b) => alarm(b.state) - alarm(a.state));
 }
 
 // accepted shows beside a state how many tags differ and are left like that.

@@ -52,3 +52,6 @@ export function worst(states) {
   }
   return at || "unknown";
 }
+
+// alarm is the severity of a problem, and 0 for other states. Lists that are sorted by it stay still during a push.
+export const alarm = (state) => ((severity[state] ?? 5) >= 5 ? severity[state] ?? 5 : 0);
