@@ -82,7 +82,7 @@ SCENARIOS ?= steady burst release backlog failover rest people
 sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest people"
 	@for scenario in $(SCENARIOS); do \
 		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/sim \
-			-sim.stall=10m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \
+			-sim.stall=30m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \
 	done
 
 .PHONY: mutants

@@ -23,6 +23,7 @@ import (
 var (
 	scaleCities    = flag.Uint("scale.cities", 0, "cities per province; without it, TestScale is skipped")
 	scaleProvinces = flag.Uint("scale.provinces", 30, "provinces")
+	scaleRegions   = flag.Uint("scale.regions", 0, "regions, a tier between headquarters and the provinces")
 	scalePushes    = flag.Uint("scale.pushes", 20, "pushes of the scenarios steady, backlog and failover")
 	scaleBurst     = flag.Uint("scale.burst", 200, "pushes of the scenario burst")
 )
@@ -67,8 +68,12 @@ type largeTree struct {
 func startLargeTree(s *sim) *largeTree {
 	hq := s.addGroup(nil, "hq", groupSpec{registries: 2, witness: true})
 	x := &largeTree{sim: s, entry: hq.sites[0], shownAt: map[*ref]map[*site]time.Time{}}
+	trunk, parents := groupSpec{registries: 1, rate: 100 * world.Mbit, delay: scaleDelay}, []*group{hq}
+	for r := range *scaleRegions {
+		parents = append(parents[:r], s.addGroup(hq, fmt.Sprint("r", r), trunk))
+	}
 	for p := range *scaleProvinces {
-		province := s.addGroup(hq, fmt.Sprint("p", p), groupSpec{registries: 1, rate: 100 * world.Mbit, delay: scaleDelay})
+		province := s.addGroup(parents[int(p)%len(parents)], fmt.Sprint("p", p), trunk)
 		for c := range *scaleCities {
 			spec := groupSpec{registries: 1, rate: scaleCityRate, delay: scaleDelay}
 			x.cities = append(x.cities, s.addGroup(province, fmt.Sprintf("p%dc%d", p, c), spec))
