@@ -14,6 +14,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/report"
 )
 
 // TestTree_WorstAndLag: a group reports its own state, and the worst state below it with its place. The lag
@@ -104,7 +106,7 @@ func testTreeRateOfNothing(t *testing.T) {
 		return nil
 	})
 	mean := gd.sites.Fetcher.Rate()
-	if h := gd.health.Describe(nil, 1, false); mean == 0 || h.GetRate() != 0 {
+	if h := gd.health.Describe(new(report.Tally), 1, false); mean == 0 || h.GetRate() != 0 {
 		t.Errorf("the mean is %d, and the rate %d", mean, h.GetRate())
 	}
 	waitFor(t, "headquarters reports it", func() error {

@@ -17,16 +17,32 @@ import (
 // CompareAge orders the records of a repository by age, the newest first. It is a total order. OrderedAt decides. Of
 // equal times, records with ordered_at come first, by version and then by name, so that a later signature changes
 // nothing. The others follow by revision.
-func CompareAge(a, b *catalogv1.Record) int {
-	if c := OrderedAt(b).Compare(OrderedAt(a)); c != 0 {
+func CompareAge(a, b *catalogv1.Record) int { return AgeOf(a).Compare(AgeOf(b)) }
+
+// Age is what CompareAge reads of a record.
+type Age struct {
+	Tag      string
+	Revision uint64
+	at       time.Time
+	ordered  bool // it has ordered_at
+}
+
+// AgeOf returns the age of a record.
+func AgeOf(rec *catalogv1.Record) Age {
+	return Age{rec.GetTag(), rec.GetRevision(), OrderedAt(rec), rec.GetLifecycle().GetOrderedAt() != nil}
+}
+
+// Compare is CompareAge.
+func (a Age) Compare(b Age) int {
+	if c := b.at.Compare(a.at); c != 0 {
 		return c
 	}
-	switch x, y := a.GetLifecycle().GetOrderedAt() != nil, b.GetLifecycle().GetOrderedAt() != nil; {
-	case x && y:
+	switch {
+	case a.ordered && b.ordered:
 		return cmp.Or(tagorder.Compare(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
-	case x:
+	case a.ordered:
 		return -1
-	case y:
+	case b.ordered:
 		return 1
 	}
 	return cmp.Or(cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))

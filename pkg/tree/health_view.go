@@ -58,6 +58,24 @@ func Unpublished(p *treev1.PendingRef) bool { return health.Unpublished(p) }
 // Report sets the health of this site. pending is keyed by "repository:tag" and must contain everything that
 // is pending. Report may be called often: only changes are sent.
 func (n *Node) Report(site *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
+	n.own.Report(n.self, n.ownHealth(site), pending, n.Catalog())
+	n.own.NoteContact(n.self)
+}
+
+// Ledger has the pending refs of a site, and is told only what changes.
+type Ledger = health.Ledger
+
+// NewLedger returns the empty ledger of a site in a group.
+func NewLedger(group string) *Ledger { return health.NewLedger(group) }
+
+// ReportLedger is Report for a site that may have very many pending refs.
+func (n *Node) ReportLedger(site *treev1.SiteHealth, pending *Ledger) {
+	n.own.ReportLedger(n.self, n.ownHealth(site), pending)
+	n.own.NoteContact(n.self)
+}
+
+// ownHealth returns a copy of this site's health with what the node knows of it.
+func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 	h := proto.CloneOf(site)
 	if h == nil {
 		h = &treev1.SiteHealth{State: health.Unknown}
@@ -65,8 +83,7 @@ func (n *Node) Report(site *treev1.SiteHealth, pending map[string]*treev1.Pendin
 	h.Site, h.Group, h.FabricAddress, h.Version, h.Incarnation = n.cfg.Site, n.cfg.Group, n.cfg.FabricAdvertise,
 		n.cfg.Version, n.cfg.Incarnation
 	h.RegistryType, h.LastContact = n.cfg.RegistryType, nil
-	n.own.Report(n.self, h, pending, n.Catalog())
-	n.own.NoteContact(n.self)
+	return h
 }
 
 // Health returns the health of groups and sites, and the given refs where they are pending, at one moment.

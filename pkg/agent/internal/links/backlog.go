@@ -60,10 +60,11 @@ func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
 }
 
 func (b *Backlog) recount() (classes []class, pending int) {
-	all, _ := b.Refs.AllPending()
+	all, _ := b.Refs.PendingRefs()
 	snap := b.Desired.Catalog()
 	counts, images := map[transferv1.Priority]uint64{}, map[transferv1.Priority][]*registry.Descriptor{}
-	for _, p := range all {
+	for p := range all {
+		pending++
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 		raw, _ := snap.Get(ref)
 		content := catalog.Content(raw)
@@ -80,7 +81,7 @@ func (b *Backlog) recount() (classes []class, pending int) {
 	for _, priority := range slices.Backward(slices.Sorted(maps.Keys(counts))) {
 		classes = append(classes, class{priority, counts[priority], b.lacking(images[priority], seen)})
 	}
-	return classes, len(all)
+	return classes, pending
 }
 
 // lacking returns the bytes of some images that are neither here nor seen, and adds their blobs to seen.

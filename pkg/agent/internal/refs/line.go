@@ -26,25 +26,32 @@ const (
 	freshAge = time.Hour
 )
 
-// newLine returns a line of records, sorted by repository and then oldest first.
-func newLine() *btree.BTreeG[*catalogv1.Record] {
-	return btree.NewBTreeGOptions(func(a, b *catalogv1.Record) bool {
-		if c := strings.Compare(a.GetRepository(), b.GetRepository()); c != 0 {
+// place is what the line keeps of a record.
+type place struct {
+	repository string
+	catalog.Age
+}
+
+func (p *place) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
+
+// newLine returns a line, sorted by repository and then oldest first.
+func newLine() *btree.BTreeG[*place] {
+	return btree.NewBTreeGOptions(func(a, b *place) bool {
+		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
-		if a.GetTag() == "" || b.GetTag() == "" { // the search for the first of a repository
-			return b.GetTag() != ""
+		if a.Tag == "" || b.Tag == "" { // the search for the first of a repository
+			return b.Tag != ""
 		}
-		return catalog.CompareAge(a, b) > 0
+		return a.Compare(b.Age) > 0
 	}, btree.Options{NoLocks: true})
 }
 
-// firstInLine returns the oldest record of a repository in the line, or nil.
-func (t *Table) firstInLine(repo string) (first *catalogv1.Record) {
-	t.line.Ascend(&catalogv1.Record{Repository: repo}, func(rec *catalogv1.Record) bool {
-		if rec.GetRepository() == repo {
-			first = rec
-		}
+// firstFrom returns the oldest release of a repository in the line. If it has none, that is the one of the next
+// repository, or nil.
+func (t *Table) firstFrom(repo string) (first *place) {
+	t.line.Ascend(&place{repository: repo}, func(p *place) bool {
+		first = p
 		return false
 	})
 	return first
@@ -59,9 +66,10 @@ func (t *Table) updateLine(ref catalog.Ref, e *entry) {
 	switch {
 	case p == nil || e.aside || p.GetAhead() || isLeft(p.GetState()) || !catalog.IsRelease(ref.Tag):
 		e.inLine = nil
-	case was == nil || was.GetRevision() < p.GetRevision():
-		if _, e.inLine = t.deps.Desired.Record(ref); e.inLine.GetDeleted() {
-			e.inLine = nil
+	case was == nil || was.Revision < p.GetRevision():
+		e.inLine = nil
+		if _, rec := t.deps.Desired.Record(ref); rec != nil && !rec.GetDeleted() {
+			e.inLine = &place{ref.Repository, catalog.AgeOf(rec)}
 		}
 	}
 	if e.inLine == was {
@@ -80,10 +88,10 @@ func (t *Table) updateLine(ref catalog.Ref, e *entry) {
 
 // wakeFirst queues the first of a repository in the line, if it waits for that.
 func (t *Table) wakeFirst(repo string) {
-	if first := t.firstInLine(repo); first != nil && !t.receiving {
-		if e := t.few[catalog.RefOf(first)]; e != nil && e.parked&untilFirst != 0 {
-			e.parked &^= untilFirst // it is still pending, so only the index "few" is out of date, until its next edit
-			t.deps.Queue.Add(work.KeyOf(catalog.RefOf(first)))
+	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.receiving {
+		if e := t.entries[first.ref()]; e != nil && e.parked&untilFirst != 0 {
+			e.parked &^= untilFirst // it is still pending, so no index changes
+			t.deps.Queue.Add(work.KeyOf(first.ref()))
 		}
 	}
 }
@@ -96,13 +104,18 @@ func (t *Table) WaitInLine(ref catalog.Ref, again bool) (waits bool) {
 		if t.updateLine(ref, e); e.inLine == nil {
 			return
 		}
-		first := t.firstInLine(ref.Repository)
-		if first == e.inLine && !t.receiving || catalog.Urgent(e.inLine, time.Now()) {
+		first := t.firstFrom(ref.Repository)
+		if first == e.inLine && !t.receiving {
 			return
 		}
-		if since := e.pending.GetSince().AsTime(); !again && t.isFresh(e.inLine, since) {
+		_, rec := t.deps.Desired.Record(ref)
+		if catalog.Urgent(rec, time.Now()) {
+			return
+		}
+		if since := e.pending.GetSince().AsTime(); !again && t.isFresh(rec, since) {
 			left := freshWait - time.Since(since)
-			if left <= 0 || !t.isFresh(first, t.pending[catalog.RefOf(first).String()].GetSince().AsTime()) {
+			_, oldest := t.deps.Desired.Record(first.ref())
+			if left <= 0 || !t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()) {
 				return
 			}
 			t.deps.Queue.Later(work.KeyOf(ref), left)
@@ -138,8 +151,8 @@ func (t *Table) endReceiving() {
 		return
 	}
 	t.receiving = false
-	for ref := range t.few {
-		t.wakeFirst(ref.Repository)
+	for first := t.firstFrom(""); first != nil; first = t.firstFrom(first.repository + "\x00") {
+		t.wakeFirst(first.repository)
 	}
 }
 

@@ -3,7 +3,6 @@ package refs
 import (
 	"cmp"
 	"errors"
-	"maps"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -258,8 +257,8 @@ func (t *Table) Park(ref catalog.Ref, until Parked) {
 func (t *Table) Unpark(event Parked, happened func(catalog.Ref) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for ref, e := range t.few {
-		if e.parked&event != 0 && happened(ref) {
+	for ref := range t.parked[event] {
+		if happened(ref) {
 			t.editLocked(ref, func(e *entry) { e.parked &^= event })
 			t.deps.Queue.Add(work.KeyOf(ref))
 		}
@@ -297,10 +296,3 @@ func (t *Table) Covers() *catalogv1.Scope {
 
 // Pending returns the report of a ref, or nil if it is synced. The result never changes.
 func (t *Table) Pending(ref catalog.Ref) *treev1.PendingRef { return t.get(ref).pending }
-
-// AllPending returns the reports of all pending refs by name, and the revision that was reached then.
-func (t *Table) AllPending() (map[string]*treev1.PendingRef, uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return maps.Clone(t.pending), t.revision
-}

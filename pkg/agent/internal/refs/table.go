@@ -67,17 +67,17 @@ type Table struct {
 
 	mu      sync.Mutex
 	entries map[catalog.Ref]*entry // without those that are empty
-	// Two indexes of the entries. edit keeps them up to date.
-	pending map[string]*treev1.PendingRef
-	few     map[catalog.Ref]*entry // those with an unpublished push, and those that are parked
+	// Indexes of the entries. edit keeps them up to date.
+	pending pendingRefs
+	pushes  map[catalog.Ref]*entry          // those with an unpublished push
+	parked  map[Parked]map[catalog.Ref]bool // by event, except untilFirst
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
 
-	line      *btree.BTreeG[*catalogv1.Record] // see line.go
-	receiving bool                             // see ExpectOlder
+	line      *btree.BTreeG[*place] // see line.go
+	receiving bool                  // see ExpectOlder
 	opened    time.Time
 
-	pushes   int              // entries with an unpublished push
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
 	received *catalogv1.Scope // see Covers
@@ -89,10 +89,10 @@ type entry struct {
 	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
 	push    *unpublished       // a change in this registry that the catalog lacks
 	parked  Parked
-	inLine  *catalogv1.Record // its record in the line, or nil
-	aside   bool              // it has left the line, although it is pending
-	running *running          // the delivery in progress
-	putting bool              // it puts the tag just now
+	inLine  *place   // in the line, or nil
+	aside   bool     // it has left the line, although it is pending
+	running *running // the delivery in progress
+	putting bool     // it puts the tag just now
 
 	ahead   uint64 // the revision whose content is all here, whatever the tag shows
 	repair  uint64 // the number of the last loss that is not repaired
@@ -114,7 +114,8 @@ const maxNotes = 10_000
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps: deps, Written: work.NewNudge(), OldChanged: work.NewNudge(), line: newLine(), opened: time.Now(),
-		entries: map[catalog.Ref]*entry{}, pending: map[string]*treev1.PendingRef{}, few: map[catalog.Ref]*entry{},
+		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
+		parked: map[Parked]map[catalog.Ref]bool{UntilThaw: {}, UntilRolloutEnds: {}},
 	}
 	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
 		notes, _ := simplelru.NewLRU(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
@@ -176,17 +177,12 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 		return
 	}
 	index(t.entries, ref, e, *e != entry{})
-	index(t.few, ref, e, e.push != nil || e.parked != 0)
-	if e.pending != was.pending {
-		index(t.pending, ref.String(), e.pending, e.pending != nil)
-	}
-	if was.push != nil {
-		t.pushes--
-	}
-	if e.push != nil {
-		t.pushes++
+	index(t.pushes, ref, e, e.push != nil)
+	for event, parked := range t.parked {
+		index(parked, ref, true, e.parked&event != 0)
 	}
 	if e.pending != was.pending || e.push != was.push {
+		t.pending.replace(ref, was.pending, e.pending)
 		t.deps.Report.Set()
 	}
 }

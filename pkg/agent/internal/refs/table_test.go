@@ -59,6 +59,25 @@ func (f *fixture) restart(names *rename.Map) {
 	f.must(err)
 }
 
+// reports returns what the site reports of v1 and v2.
+func (f *fixture) reports() map[string]*treev1.PendingRef {
+	changes, _ := f.TakeChanges(v1, v2)
+	all := map[string]*treev1.PendingRef{}
+	counts, _ := f.Counts()
+	for ref, p := range changes {
+		if p != nil {
+			all[ref.String()] = p
+			counts[countedAs(p)]--
+		}
+	}
+	for state, n := range counts {
+		if n != 0 && state != "" {
+			f.t.Errorf("the count of %s is wrong by %d", state, n)
+		}
+	}
+	return all
+}
+
 func (f *fixture) must(err error) {
 	f.t.Helper()
 	if err != nil {
@@ -103,12 +122,12 @@ func TestTable_Transitions(t *testing.T) {
 		{"the new one does", func() { f.Done(v1, 3) }, "", false},
 	} {
 		step.do()
-		all, _ := f.Report()
+		all := f.reports()
 		if p := f.Pending(v1); p.GetState() != step.state || (p.GetReason() != "") != step.hasReason || all["app:v1"] != p {
 			t.Fatalf("%s: the ref is %v, and the report has %v", step.name, p, all)
 		}
 	}
-	if len(f.entries)+len(f.pending)+len(f.few) > 0 {
+	if len(f.entries)+f.pending.all.Len()+len(f.pushes) > 0 {
 		t.Errorf("left in memory: %v", f.entries)
 	}
 }

@@ -65,7 +65,7 @@ func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
 		switch u := e.push; {
 		case u != nil && u.GetDigest() == c.Digest && u.GetReferrers() == c.Referrers && u.GetUnread() == c.Unread:
 			e.push = u.with(func(p *treev1.PendingRef) { p.Revision, p.NextAttempt = c.Revision, nil })
-		case u != nil || t.pushes < maxNotes:
+		case u != nil || len(t.pushes) < maxNotes:
 			e.push = &unpublished{begun: now, PendingRef: &treev1.PendingRef{
 				Repository: ref.Repository, Tag: ref.Tag, State: Unpublished, Revision: c.Revision,
 				Digest: c.Digest, Referrers: c.Referrers, Unread: c.Unread,
@@ -116,22 +116,14 @@ func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := map[string]*treev1.PendingRef{}
-	for ref, e := range t.few {
-		if u := e.push; u != nil && (u.GetAttempts() > 0 || time.Since(u.begun) >= publishSoon) {
-			all[ref.String()] = u.PendingRef
+	for ref, e := range t.pushes {
+		if e.push.isReported() {
+			all[ref.String()] = e.push.PendingRef
 		}
 	}
 	return all
 }
 
-// Report returns what the site reports: AllPending with AllUnpublished. An unpublished change replaces the
-// report of its ref, unless only referrers are new.
-func (t *Table) Report() (map[string]*treev1.PendingRef, uint64) {
-	all, revision := t.AllPending()
-	for id, p := range t.AllUnpublished() {
-		if all[id] == nil || !p.GetReferrers() {
-			all[id] = p
-		}
-	}
-	return all, revision
+func (u *unpublished) isReported() bool {
+	return u != nil && (u.GetAttempts() > 0 || time.Since(u.begun) >= publishSoon)
 }

@@ -12,11 +12,11 @@ func TestUnpublished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.BeginPublish(v1, Change{Revision: 3, Digest: "sha256:a"})
-		if got, _ := f.Report(); len(got) > 0 {
+		if got := f.reports(); len(got) > 0 {
 			t.Errorf("at once: %v", got)
 		}
 		time.Sleep(publishSoon)
-		if got, _ := f.Report(); got["app:v1"].GetReason() == "" {
+		if got := f.reports(); got["app:v1"].GetReason() == "" {
 			t.Errorf("later: %v", got)
 		}
 		next := time.Now().Add(time.Minute)
@@ -42,7 +42,7 @@ func TestUnpublished(t *testing.T) {
 			f.BeginPublish(v1, Change{Revision: 5, Digest: "sha256:b", Referrers: true})
 			f.EndPublish(v1, "sha256:b")
 			kept := f.Unpublished(v1) != nil
-			if end(); !kept || f.Unpublished(v1) != nil || f.pushes != 0 {
+			if end(); !kept || f.Unpublished(v1) != nil || len(f.pushes) != 0 {
 				t.Error("new referrers must be kept until they are published or the tag changes")
 			}
 		}

@@ -1,7 +1,6 @@
 package report
 
 import (
-	"maps"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // A report crosses every link up to headquarters. News, such as another state or cause, is reported at once. Details
@@ -36,14 +36,15 @@ var (
 	forRetries  = allowance{rate: 20, burst: 64 << 10, longest: 10 * time.Minute}
 )
 
-// spend reports whether an update may be sent now, and moves the time from which the next one may.
-func (a allowance) spend(from *time.Time, size func() int) bool {
+// spend calls update if an update may be sent now, and reports whether it did. update returns its size in bytes, by
+// which the time moves from which the next one may be sent.
+func (a allowance) spend(from *time.Time, update func() int) bool {
 	now := time.Now()
 	if now.Before(*from) {
 		return false
 	}
 	takes := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
-	wait := max(from.Sub(now), -takes(a.burst)) + takes(int64(siteBytes+size()))
+	wait := max(from.Sub(now), -takes(a.burst)) + takes(int64(siteBytes+update()))
 	*from = now.Add(min(wait, a.longest))
 	return true
 }
@@ -53,10 +54,14 @@ type details struct {
 	// watched reports whether a rollout counts the failures of a ref.
 	watched func(*treev1.PendingRef) bool
 
-	told              map[string]toldRef // the refs that have details
-	rate              int64              // as reported
-	progress, retries time.Time          // from when each may be updated
+	told              map[catalog.Ref]toldRef // the refs that have details
+	moved, retried    changes                 // held back
+	rate              int64                   // as reported
+	progress, retries time.Time               // from when each may be updated
 }
+
+// changes has the new reports of some refs. nil is a synced ref.
+type changes = map[catalog.Ref]*treev1.PendingRef
 
 // toldRef is a ref as it was reported.
 type toldRef struct {
@@ -64,49 +69,50 @@ type toldRef struct {
 	watchedUntil uint32 // up to this number of attempts, each failure is news
 }
 
-// hold replaces those pending refs by their last reports whose details must wait. It returns the site's rate to report.
-func (d *details) hold(pending map[string]*treev1.PendingRef, rate int64) int64 {
+// hold takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
+// report.
+func (d *details) hold(pending changes, rate int64) int64 {
 	if d.told == nil {
-		d.told = map[string]toldRef{}
+		d.told, d.moved, d.retried = map[catalog.Ref]toldRef{}, changes{}, changes{}
 	}
-	maps.DeleteFunc(d.told, func(id string, _ toldRef) bool { return !hasDetails(pending[id]) })
-	var moved, retried []string
-	for id, p := range pending {
-		switch told := d.told[id]; {
-		case !hasDetails(p), p == told.PendingRef:
+	for ref, p := range pending {
+		delete(d.moved, ref)
+		delete(d.retried, ref)
+		switch told := d.told[ref]; {
+		case !hasDetails(p):
+			delete(d.told, ref)
+		case p == told.PendingRef:
 		case told.PendingRef == nil || p.GetRevision() != told.GetRevision() || p.GetAttempts() < told.GetAttempts():
 			if told = (toldRef{PendingRef: p}); d.watched(p) {
 				told.watchedUntil = p.GetAttempts() + watchedFailures
 			}
-			d.told[id] = told
+			d.told[ref] = told
 		case isNews(p, told):
-			d.told[id] = toldRef{p, told.watchedUntil}
-		case p.GetAttempts() > 0 && p.GetBytesLeft() >= told.GetBytesLeft():
-			retried = append(retried, id)
-		case !proto.Equal(p, told.PendingRef):
-			moved = append(moved, id)
-		}
-	}
-	size := func(ids []string) (bytes int) {
-		for _, id := range ids {
-			bytes += proto.Size(pending[id])
-		}
-		return bytes
-	}
-	settle := func(ids []string, update bool) {
-		for _, id := range ids {
-			if told := d.told[id]; update {
-				d.told[id] = toldRef{pending[id], told.watchedUntil}
-			} else {
-				pending[id] = told.PendingRef
+			d.told[ref] = toldRef{p, told.watchedUntil}
+		default:
+			if delete(pending, ref); p.GetAttempts() > 0 && p.GetBytesLeft() >= told.GetBytesLeft() {
+				d.retried[ref] = p
+			} else if !proto.Equal(p, told.PendingRef) {
+				d.moved[ref] = p
 			}
 		}
 	}
-	update := (len(moved) > 0 || rate != d.rate) && forProgress.spend(&d.progress, func() int { return size(moved) })
-	if settle(moved, update); update || rate == 0 {
+	release := func(held changes) func() int {
+		return func() (bytes int) {
+			for ref, p := range held {
+				pending[ref], d.told[ref] = p, toldRef{p, d.told[ref].watchedUntil}
+				bytes += proto.Size(p)
+			}
+			clear(held)
+			return bytes
+		}
+	}
+	if (len(d.moved) > 0 || rate != d.rate) && forProgress.spend(&d.progress, release(d.moved)) || rate == 0 {
 		d.rate = rate
 	}
-	settle(retried, len(retried) > 0 && forRetries.spend(&d.retries, func() int { return size(retried) }))
+	if len(d.retried) > 0 {
+		forRetries.spend(&d.retries, release(d.retried))
+	}
 	return d.rate
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // everySecond reports refs once a second for a time. It returns how often the report of the first ref changed, and
@@ -15,16 +17,25 @@ import (
 func everySecond(d *details, n int, length time.Duration,
 	at func(second int) *treev1.PendingRef) (changes int, last *treev1.PendingRef) {
 	for second := range int(length.Seconds()) {
-		pending, p := map[string]*treev1.PendingRef{}, at(second)
-		for i := range n {
-			pending[fmt.Sprint(i)] = p
+		pending, p := all(n, at(second)), last
+		if d.hold(pending, 0); pending[catalog.Ref{Tag: "0"}] != nil {
+			last = pending[catalog.Ref{Tag: "0"}]
 		}
-		if d.hold(pending, 0); pending["0"] != last {
-			changes, last = changes+1, pending["0"]
+		if p != last {
+			changes++
 		}
 		time.Sleep(time.Second)
 	}
 	return changes, last
+}
+
+// all returns the same change for n refs.
+func all(n int, p *treev1.PendingRef) changes {
+	pending := changes{}
+	for i := range n {
+		pending[catalog.Ref{Tag: fmt.Sprint(i)}] = p
+	}
+	return pending
 }
 
 // retrying fails at every other second, and is tried again in between.
@@ -60,7 +71,7 @@ func TestDetails(t *testing.T) {
 				if n, last := everySecond(d, c.refs, c.length, c.at); n < c.least || n > c.most {
 					t.Errorf("%d changes, want %d to %d; the last is %v", n, c.least, c.most, last)
 				}
-				if d.hold(nil, 0); len(d.told) > 0 {
+				if d.hold(all(c.refs, nil), 0); len(d.told)+len(d.moved)+len(d.retried) > 0 {
 					t.Errorf("it remembers %d refs that are not pending", len(d.told))
 				}
 			})

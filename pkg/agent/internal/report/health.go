@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -56,7 +55,7 @@ type Node interface {
 	RemovedReason() string
 	Estranged() string
 	DiskTrouble() error
-	Report(*treev1.SiteHealth, map[string]*treev1.PendingRef)
+	ReportLedger(*treev1.SiteHealth, *tree.Ledger)
 }
 
 // Fetcher knows what this site is fetching. *transfer.Fetcher implements it.
@@ -107,12 +106,15 @@ type Health struct {
 	measured               time.Time
 	dataDisk, registryDisk *treev1.Disk
 	last                   sentReport
+	held                   details
+	ledger                 *tree.Ledger  // the pending refs as they are reported
+	tally                  Tally         // of the ledger
+	fetching               []catalog.Ref // those that may be reported with a blob
 }
 
 // sentReport is a report, with the catalog and the time at which it was sent.
 type sentReport struct {
 	health  *treev1.SiteHealth
-	pending map[string]*treev1.PendingRef
 	catalog *catalog.Snapshot
 	at      time.Time
 }
@@ -125,18 +127,22 @@ func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state, since := "", timestamppb.Now()
-	held := details{watched: r.inRollout}
+	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
 		starting, comparing, received := r.starting(), r.Comparing(), r.Refs.Covers()
-		pending, revision := r.Refs.Report()
-		r.addBlobs(pending)
+		pending, revision := r.changes()
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
-			rate = held.hold(pending, rate)
+			rate = r.held.hold(pending, rate)
 		}
-		health := r.Describe(pending, revision, starting)
+		snap, changed := r.Node.Catalog(), false
+		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
+			r.tally.replace(was, now)
+			changed = true
+		})
+		health := r.Describe(&r.tally, revision, starting)
 		health.Rate = rate
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
@@ -150,8 +156,11 @@ func (r *Health) Run(ctx context.Context) {
 		}
 		health.StateSince = since
 		r.addResources(health)
-		r.send(health, pending)
-		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many refs take time
+		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
+			r.last = sentReport{health, snap, time.Now()}
+			r.Node.ReportLedger(health, r.ledger)
+		}
+		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many changes take time
 		select {
 		case <-ctx.Done():
 			return
@@ -162,17 +171,6 @@ func (r *Health) Run(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// send gives a report to the node, unless it has just got the same one: to compare many refs takes it some time.
-func (r *Health) send(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
-	snap := r.Node.Catalog()
-	if l := r.last; time.Since(l.at) < repeatAfter && snap == l.catalog && proto.Equal(h, l.health) &&
-		maps.Equal(pending, l.pending) { // refs are replaced, never modified
-		return
-	}
-	r.last = sentReport{h, pending, snap, time.Now()}
-	r.Node.Report(h, pending)
 }
 
 // inRollout reports whether a rollout may be waiting for a ref.
@@ -189,18 +187,25 @@ func (r *Health) rate() int64 {
 	return r.Fetcher.Rate()
 }
 
-// addBlobs adds to each delivery the blob that it waits for. The refs are cloned, since others read them.
-func (r *Health) addBlobs(pending map[string]*treev1.PendingRef) {
-	for _, f := range source.Transfers(r.Fetcher.Active()) {
-		id := f.Request.Repository + ":" + f.Request.Tag
-		p := pending[id]
+// changes returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
+// that it waits for. Those refs are cloned, since others read them.
+func (r *Health) changes() (changes, uint64) {
+	transfers, before := source.Transfers(r.Fetcher.Active()), r.fetching
+	r.fetching = nil
+	for _, f := range transfers {
+		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
+	}
+	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
+	for i, ref := range r.fetching {
+		p := pending[ref]
 		if p == nil || p.GetBlob() != nil || p.GetState() != "delivering" && p.GetState() != "waiting" {
 			continue
 		}
 		p = proto.CloneOf(p)
-		p.Blob = source.BlobProgress(f)
-		pending[id] = p
+		p.Blob = source.BlobProgress(transfers[i])
+		pending[ref] = p
 	}
+	return pending, revision
 }
 
 // starting reports whether this site has not yet processed what it knew before it was started. It never becomes true
@@ -221,7 +226,7 @@ func (r *Health) starting() bool {
 }
 
 // Describe returns the state of this site, given its pending refs.
-func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64, starting bool) *treev1.SiteHealth {
+func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
 	state := r.Checks.State()
 	h := &treev1.SiteHealth{
 		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
@@ -241,19 +246,8 @@ func (r *Health) Describe(pending map[string]*treev1.PendingRef, revision uint64
 	for _, f := range r.Faults() {
 		h.Faults = append(h.Faults, f.Text)
 	}
-	for _, p := range pending {
-		h.BytesLeft += p.GetBytesLeft()
-		if tree.Unpublished(p) {
-			h.Unpublished++
-		}
-		switch {
-		case p.GetState() != "accepted":
-		case p.GetDigest() == "":
-			h.AcceptedMissing++
-		default:
-			h.AcceptedChanged++
-		}
-	}
+	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
+	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
 	if !r.setSiteProblem(h, state.Err) && !r.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
 		r.setProgress(h, pending)
 	}
@@ -327,25 +321,19 @@ func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 }
 
 // setPendingProblem sets the state if refs fail, or if something waits for a decision.
-func (r *Health) setPendingProblem(
-	h *treev1.SiteHealth, pending map[string]*treev1.PendingRef, sweepErr error, nextSweep time.Time,
-) bool {
-	failed := selectRefs(pending, isFailed)
-	refused := selectRefs(pending, func(p *treev1.PendingRef) bool {
-		return p.GetState() == refs.Unpublished && p.GetAttempts() > 0
-	})
+func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepErr error, nextSweep time.Time) bool {
 	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetTrouble() != nil })
 	h.State = "degraded"
 	switch {
 	case purge >= 0:
 		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
 		h.Reason = "a purged image is still here: " + h.GetTrouble().GetSummary()
-	case failed.n > 0:
-		h.Reason, h.Trouble = describeFailure(failed,
-			pending[failed.first]), causes.PendingProblem(pending[failed.first])
-	case refused.n > 0:
-		h.Reason, h.Trouble = publish.DescribeUnpublished(refused.first, pending[refused.first],
-			refused.n), causes.PendingProblem(pending[refused.first])
+	case pending.failed.Len() > 0:
+		id, p, _ := pending.failed.Min()
+		h.Reason, h.Trouble = describeFailure(id, p, pending.failed.Len()), causes.PendingProblem(p)
+	case pending.refused.Len() > 0:
+		id, p, _ := pending.refused.Min()
+		h.Reason, h.Trouble = publish.DescribeUnpublished(id, p, pending.refused.Len()), causes.PendingProblem(p)
 	case sweepErr != nil:
 		h.Reason = "sweep: " + r.Explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
 		h.Trouble = r.Explainer.ExplainWithError(sweepErr)
@@ -363,25 +351,19 @@ func (r *Health) setPendingProblem(
 }
 
 // setProgress sets the state if nothing is wrong.
-func (r *Health) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
-	publishing := selectRefs(pending,
-		func(p *treev1.PendingRef) bool { return p.GetState() == refs.Unpublished })
-	drifted := selectRefs(pending, func(p *treev1.PendingRef) bool { return p.GetState() == "drifted" })
-	todo := selectRefs(pending, func(p *treev1.PendingRef) bool {
-		return !slices.Contains([]string{refs.Unpublished, "drifted", "accepted", "held"}, p.GetState())
-	})
+func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	head := r.Node.Roster().Head
 	switch {
 	case h.GetStarting():
 		h.State, h.Reason = "unknown", "the agent has just started, and reads the log of its group"
-	case todo.n > 0:
-		h.State, h.Reason = "syncing", fmt.Sprintf("refs to deliver: %d", todo.n)
-	case publishing.n > 0:
-		h.State, h.Reason = "syncing", publish.DescribeUnpublished(publishing.first, pending[publishing.first],
-			publishing.n)
-	case drifted.n > 0:
-		h.State, h.Reason, h.Trouble = "degraded", describeDrift(drifted,
-			pending[drifted.first]), causes.PendingProblem(pending[drifted.first])
+	case pending.todo > 0:
+		h.State, h.Reason = "syncing", fmt.Sprintf("refs to deliver: %d", pending.todo)
+	case pending.publishing.Len() > 0:
+		id, p, _ := pending.publishing.Min()
+		h.State, h.Reason = "syncing", publish.DescribeUnpublished(id, p, pending.publishing.Len())
+	case pending.drifted.Len() > 0:
+		id, p, _ := pending.drifted.Min()
+		h.State, h.Reason, h.Trouble = "degraded", describeDrift(id, p, pending.drifted.Len()), causes.PendingProblem(p)
 	case h.GetRevision() < head:
 		h.State, h.Reason = "behind", phrase.Count(head-h.GetRevision(), "revision")+" behind"
 	default:
@@ -389,48 +371,25 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending map[string]*treev1.Pe
 	}
 }
 
-// isFailed also matches a ref that is tried again: an attempt may last half a minute, and the wait for it a part of a
-// second.
-func isFailed(p *treev1.PendingRef) bool {
-	return p.GetState() == "failed" || p.GetState() == "delivering" && p.GetRefused()
-}
-
-// selection is a number of refs, with the first one by name.
-type selection struct {
-	first string
-	n     int
-}
-
-func selectRefs(pending map[string]*treev1.PendingRef, match func(*treev1.PendingRef) bool) (s selection) {
-	for id, p := range pending {
-		if match(p) {
-			if s.n++; s.n == 1 || id < s.first {
-				s.first = id
-			}
-		}
-	}
-	return s
-}
-
 // describeFailure describes the first of the refs that fail.
-func describeFailure(s selection, p *treev1.PendingRef) string {
-	text := s.first + ": " + causes.Reason(p)
+func describeFailure(first string, p *treev1.PendingRef, n int) string {
+	text := first + ": " + causes.Reason(p)
 	if p.GetNextAttempt() != nil {
 		text += "; next attempt at " + clock(p.GetNextAttempt().AsTime())
 	} else if p.GetState() == "delivering" {
 		text += "; tried again now"
 	}
-	if s.n > 1 {
-		text += fmt.Sprintf("; %d more fail", s.n-1)
+	if n > 1 {
+		text += fmt.Sprintf("; %d more fail", n-1)
 	}
 	return text
 }
 
-func describeDrift(s selection, p *treev1.PendingRef) string {
-	if s.n == 1 {
-		return s.first + " differs: " + causes.Reason(p)
+func describeDrift(first string, p *treev1.PendingRef, n int) string {
+	if n == 1 {
+		return first + " differs: " + causes.Reason(p)
 	}
-	return phrase.Count(s.n, "ref") + " differ, such as " + s.first + ": " + causes.Reason(p)
+	return phrase.Count(n, "ref") + " differ, such as " + first + ": " + causes.Reason(p)
 }
 
 // lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.

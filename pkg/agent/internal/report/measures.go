@@ -203,17 +203,10 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
 	}
-	pending, _ := m.Refs.Report()
-	byState, byCause := map[string]int{}, map[string]int{}
-	for _, p := range pending {
-		if p.GetState() == refs.Unpublished {
-			byCause[cmp.Or(p.GetTrouble().GetCause(), "publishing")]++
-		}
-		if p.GetRefused() {
-			byState["failed"]++ // also while it is tried again, as the tree has it: an alert waits for it to stay
-			continue
-		}
-		byState[p.GetState()]++
+	byState, unpublished := m.Refs.Counts()
+	byCause := map[string]int{}
+	for _, p := range unpublished {
+		byCause[cmp.Or(p.GetTrouble().GetCause(), "publishing")]++
 	}
 	for _, state := range pendingStates {
 		gauge(ch, descPending, float64(byState[state]), state)

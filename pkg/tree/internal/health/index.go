@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,9 +48,9 @@ type kind struct {
 	showsWanted, showsOther bool
 }
 
-func kindOf(r ownRef, group string) kind {
+func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) kind {
 	shows := r.GetDigest() != ""
-	wanted := shows && r.rec != nil && r.GetDigest() == catalog.ShownBy(r.rec, group)
+	wanted := shows && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
 	return kind{
 		state: message.Sanitize(r.GetState()), cause: message.Sanitize(r.GetTrouble().GetCause()),
 		exactCause: message.Sanitize(r.GetTrouble().GetExactCause()),
@@ -63,13 +64,12 @@ func kindIn(r *treev1.PendingRuns) kind {
 		r.GetShowsWanted(), r.GetShowsOther()}
 }
 
-// runs returns the message for the refs of this kind in a block.
+// runs returns the message for the refs of this kind in a block. Their revisions must be sorted.
 func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
 	r := &treev1.PendingRuns{State: k.state, Cause: k.cause, ExactCause: k.exactCause, Pushed: k.pushed,
 		Referrers: k.referrers, Unread: k.unread, ShowsWanted: k.showsWanted, ShowsOther: k.showsOther}
-	slices.Sort(revisions)
 	next := block * blockSize
-	for _, revision := range slices.Compact(revisions) {
+	for _, revision := range slices.Compact(slices.Clone(revisions)) {
 		if revision != next || len(r.Runs) == 0 {
 			r.Runs = append(r.Runs, uint32(revision-next), 0) //nolint:gosec // less than blockSize
 		}
@@ -90,42 +90,31 @@ func (k kind) ref() *treev1.PendingRef {
 }
 
 // makeIndex returns the blocks of a site's index by their keys, and sets their sum in h.
-func makeIndex(h *treev1.SiteHealth, refs []ownRef) map[string]*treev1.PendingRef {
-	if h.IndexSum = 0; len(refs) <= indexAbove {
+func (l *Ledger) makeIndex(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
+	for block := range l.stale {
+		kinds, id := l.revisions[block], ":"+blockName(block)
+		if len(kinds) == 0 {
+			delete(l.revisions, block)
+			delete(l.blocks, id)
+			continue
+		}
+		b := &treev1.PendingRef{Tag: blockName(block)}
+		inOrder := func(x, y kind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) } // equal refs, equal blocks
+		for _, k := range slices.SortedFunc(maps.Keys(kinds), inOrder) {
+			runs := k.runs(block, kinds[k])
+			hash := sha256.Sum256(fmt.Append(nil, block, k, runs.GetRuns()))
+			b.Index, b.IndexSum = append(b.Index, runs), b.IndexSum^binary.BigEndian.Uint64(hash[:])
+		}
+		l.blocks[id] = b
+	}
+	clear(l.stale)
+	if h.IndexSum = 0; l.byName.Len() <= indexAbove {
 		return nil
 	}
-	type part struct {
-		block uint64
-		kind  kind
+	for _, b := range l.blocks {
+		h.IndexSum ^= b.GetIndexSum()
 	}
-	var parts []part // in the order of refs, so that equal refs give equal blocks
-	revisions := map[part][]uint64{}
-	for _, r := range refs {
-		k := kindOf(r, h.GetGroup())
-		// They differ for a moment after a record has changed. A reader may have either record.
-		for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.rec.GetRevision()}) {
-			if revision == 0 {
-				continue
-			}
-			p := part{revision / blockSize, k}
-			if revisions[p] == nil {
-				parts = append(parts, p)
-			}
-			revisions[p] = append(revisions[p], revision)
-		}
-	}
-	blocks := map[string]*treev1.PendingRef{}
-	for _, p := range parts {
-		id := ":" + blockName(p.block)
-		if blocks[id] == nil {
-			blocks[id] = &treev1.PendingRef{}
-		}
-		b, runs := blocks[id], p.kind.runs(p.block, revisions[p])
-		hash := sha256.Sum256(fmt.Append(nil, p, runs.GetRuns()))
-		sum := binary.BigEndian.Uint64(hash[:])
-		b.Index, b.IndexSum, h.IndexSum = append(b.Index, runs), b.IndexSum^sum, h.IndexSum^sum
-	}
-	return blocks
+	return l.blocks
 }
 
 func blockName(block uint64) string { return strconv.FormatUint(block, 10) }

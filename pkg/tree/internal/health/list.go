@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -9,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -25,32 +23,28 @@ const (
 	briefReason = "one of many, see 'fanoutctl why'"
 )
 
-// ownRef is a pending ref of this site.
-type ownRef struct {
-	*treev1.PendingRef
-	id  string            // "repository:tag"
-	rec *catalogv1.Record // nil: the catalog does not have it
+// Report is ReportLedger for a caller that has all pending refs by name. records must not be older than they are.
+func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
+	l := NewLedger(h.GetGroup())
+	for id, p := range pending {
+		named := &treev1.PendingRef{}
+		proto.Merge(named, p)
+		named.Repository, named.Tag = splitRef(id)
+		l.replace(nil, named, records)
+	}
+	t.ReportLedger(s, h, l)
 }
 
-// Report stores this site's own report. pending must have everything that is pending, and records must not be
-// older than it.
-func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
+// ReportLedger stores this site's own report.
+func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h = proto.CloneOf(h)
 	h.Reason = message.Shorten(strings.ToValidUTF8(h.Reason, "?"))
 	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	shortenTrouble(h.Trouble)
 	shortenFaults(h)
-	refs := make([]ownRef, 0, len(pending))
-	for id, p := range pending {
-		rec, _ := records.Get(refOf(id))
-		refs = append(refs, ownRef{p, id, rec})
-	}
-	slices.SortFunc(refs, func(x, y ownRef) int {
-		return cmp.Or(cmp.Compare(y.GetRevision(), x.GetRevision()), strings.Compare(x.id, y.id))
-	})
-	entries := list(h, refs)
-	maps.Copy(entries, makeIndex(h, refs))
+	entries := l.list(h)
+	maps.Copy(entries, l.makeIndex(h))
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,8 +55,9 @@ func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*tree
 		}
 	}
 	for id, p := range entries {
-		p.Site = s.site
-		p.Repository, p.Tag = splitRef(id)
+		if p.Site != s.site { // a block that is stored already must not be written to
+			p.Site = s.site
+		}
 		t.set(t.pendingAt(s.site, id), p, s)
 	}
 	e := t.siteAt(s.site)
@@ -75,35 +70,36 @@ func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*tree
 }
 
 // list returns copies of the refs that a site lists, and sets in h how many there are and where the list has
-// gaps. The newest refs must come first.
-func list(h *treev1.SiteHealth, refs []ownRef) map[string]*treev1.PendingRef {
-	byState := map[string][]ownRef{}
+// gaps.
+func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
+	refs, byState := l.ends(), map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
-	h.PendingTotal, h.PendingFrom, h.UnlistedBelow = uint64(len(refs)), 0, 0
-	h.PendingAccepted, h.PendingHeld = uint64(len(byState["accepted"])), uint64(len(byState["held"]))
+	h.PendingTotal, h.PendingFrom, h.UnlistedBelow = uint64(l.byName.Len()), 0, 0
+	h.PendingAccepted, h.PendingHeld = l.count("accepted"), l.count("held")
 	listed := map[string]*treev1.PendingRef{}
 	for _, same := range byState {
 		for _, r := range inTurns(same)[:min(len(same), maxDetailed)] {
-			listed[r.id] = sanitized(r.PendingRef)
+			listed[r.id()] = sanitized(r.PendingRef)
 		}
 	}
 	oldest := 0
 	for _, r := range slices.Backward(refs) {
 		state := r.GetState()
-		open := state != "accepted" && state != "held" && state != "unpublished"
+		open := isOpen(state)
 		if open {
 			oldest++
 		}
 		switch {
-		case listed[r.id] != nil, state == "unpublished": // the site's report counts unpublished pushes
+		case listed[r.id()] != nil, state == "unpublished": // the site's report counts unpublished pushes
 		case !open:
 			h.UnlistedBelow = r.GetRevision() + 1
 		case oldest <= maxOldest:
-			p := kindOf(r, h.GetGroup()).ref()
+			p := r.kind.Value().ref()
+			p.Repository, p.Tag = r.GetRepository(), r.GetTag()
 			p.Revision, p.Digest, p.Since = r.GetRevision(), message.Sanitize(r.GetDigest()), r.GetSince()
-			listed[r.id] = p
+			listed[r.id()] = p
 		case h.PendingFrom == 0:
 			h.PendingFrom = max(r.GetRevision(), 1)
 		}
@@ -111,19 +107,20 @@ func list(h *treev1.SiteHealth, refs []ownRef) map[string]*treev1.PendingRef {
 	return listed
 }
 
+func isOpen(state string) bool {
+	return state != "accepted" && state != "held" && state != "unpublished"
+}
+
 // inTurns orders refs so that each rollout, and the refs that no rollout changes, take turns. So each rollout
 // gets the details of its refs, however many newer ones there are.
-func inTurns(refs []ownRef) []ownRef {
+func inTurns(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
 	}
-	var turns [][]ownRef
+	var turns [][]*ownRef
 	taken := map[string]int{}
 	for _, r := range refs {
-		rollout := ""
-		if releases := r.rec.GetReleases(); len(releases) > 0 {
-			rollout = releases[len(releases)-1].GetRollout()
-		}
+		rollout := r.lane.Value().rollout
 		turn := taken[rollout]
 		if turn == maxDetailed {
 			continue

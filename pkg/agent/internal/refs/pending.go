@@ -1,0 +1,111 @@
+package refs
+
+import (
+	"iter"
+	"maps"
+
+	"github.com/tidwall/btree"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// pendingRefs is the index of the entries that are pending. There may be a million, so no reader visits them under
+// Table.mu.
+type pendingRefs struct {
+	all     *btree.BTreeG[*treev1.PendingRef]  // by name; a copy is cheap
+	changed map[catalog.Ref]*treev1.PendingRef // since the last TakeChanges
+	counts  map[string]int                     // by countedAs
+}
+
+func refOf(p *treev1.PendingRef) catalog.Ref {
+	return catalog.Ref{Repository: p.Repository, Tag: p.Tag}
+}
+
+func newPendingRefs() pendingRefs {
+	byName := func(x, y *treev1.PendingRef) bool { return refOf(x).Compare(refOf(y)) < 0 }
+	return pendingRefs{btree.NewBTreeGOptions(byName, btree.Options{NoLocks: true}),
+		map[catalog.Ref]*treev1.PendingRef{}, map[string]int{}}
+}
+
+// countedAs returns the state of a ref for the metrics. A refused ref counts as failed while it is tried again, as the
+// tree has it: an alert waits for it to stay.
+func countedAs(p *treev1.PendingRef) string {
+	if p.GetRefused() {
+		return Failed
+	}
+	return p.GetState()
+}
+
+func (s *pendingRefs) replace(ref catalog.Ref, was, now *treev1.PendingRef) {
+	if s.changed[ref] = now; was != nil {
+		s.counts[countedAs(was)]--
+	}
+	if now != nil {
+		s.counts[countedAs(now)]++
+		s.all.Set(now)
+	} else if was != nil {
+		s.all.Delete(was)
+	}
+}
+
+// reported returns what the site reports of a ref. An unpublished change replaces its report, unless only referrers are
+// new.
+func (e *entry) reported() *treev1.PendingRef {
+	switch {
+	case e == nil:
+		return nil
+	case e.push.isReported() && (e.pending == nil || !e.push.GetReferrers()):
+		return e.push.PendingRef
+	}
+	return e.pending
+}
+
+// TakeChanges returns what the site reports of the refs that may have changed since the last call, and of some more. nil
+// means that a ref is synced. It also returns the revision that was reached then. Only one part may call it.
+func (t *Table) TakeChanges(more ...catalog.Ref) (map[catalog.Ref]*treev1.PendingRef, uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changes := t.pending.changed
+	t.pending.changed = map[catalog.Ref]*treev1.PendingRef{}
+	for ref, e := range t.pushes {
+		changes[ref] = e.reported()
+	}
+	for _, ref := range more {
+		changes[ref] = t.entries[ref].reported()
+	}
+	return changes, t.revision
+}
+
+// Counts returns how many refs the site reports in each state, and the unpublished changes among them.
+func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingRef) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	byState = maps.Clone(t.pending.counts)
+	for _, e := range t.pushes {
+		if p := e.reported(); p != e.pending {
+			byState[countedAs(e.pending)]--
+			byState[Unpublished]++
+			unpublished = append(unpublished, p)
+		}
+	}
+	return byState, unpublished
+}
+
+// PendingRefs returns the reports of all pending refs in order, and the revision that was reached then.
+func (t *Table) PendingRefs() (iter.Seq[*treev1.PendingRef], uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.pending.all.Copy().Scan, t.revision
+}
+
+// AllPending is PendingRefs by name.
+func (t *Table) AllPending() (map[string]*treev1.PendingRef, uint64) {
+	each, revision := t.PendingRefs()
+	all := map[string]*treev1.PendingRef{}
+	for p := range each {
+		all[refOf(p).String()] = p
+	}
+	return all, revision
+}

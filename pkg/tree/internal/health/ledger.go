@@ -1,0 +1,181 @@
+package health
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"unique"
+
+	"github.com/tidwall/btree"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// Ledger has the pending refs of this site as it reports them. It is told each change, and keeps the refs sorted and
+// the index up to date. So a report costs the same for a million refs as for a few thousand. It is in memory only, and
+// not safe for concurrent use.
+type Ledger struct {
+	group  string
+	at     *catalogv1.Position // of the catalog that the refs were compared with
+	byName *btree.BTreeG[*ownRef]
+	lanes  map[lane]*btree.BTreeG[*ownRef] // the newest first
+
+	revisions map[uint64]map[kind][]uint64  // by block; sorted, and repeated if refs share one
+	blocks    map[string]*treev1.PendingRef // by key
+	stale     map[uint64]bool               // blocks whose revisions have changed
+}
+
+// lane is the refs in one state that one rollout changes, or that none does.
+type lane struct{ state, rollout string }
+
+// ownRef is a pending ref of this site, with what its record says.
+type ownRef struct {
+	*treev1.PendingRef
+	recorded uint64 // the revision of the record; 0: the catalog does not have it
+	kind     unique.Handle[kind]
+	lane     unique.Handle[lane]
+}
+
+func (r *ownRef) id() string { return r.GetRepository() + ":" + r.GetTag() }
+
+func compareNames(x, y *ownRef) int {
+	return cmp.Or(strings.Compare(x.Repository, y.Repository), strings.Compare(x.Tag, y.Tag))
+}
+
+func newestFirst(x, y *ownRef) int {
+	if c := cmp.Compare(y.Revision, x.Revision); c != 0 {
+		return c
+	}
+	return compareNames(x, y)
+}
+
+func sortedBy(compare func(x, y *ownRef) int) *btree.BTreeG[*ownRef] {
+	return btree.NewBTreeGOptions(func(x, y *ownRef) bool { return compare(x, y) < 0 }, btree.Options{NoLocks: true})
+}
+
+// NewLedger returns the empty ledger of a site in a group.
+func NewLedger(group string) *Ledger {
+	return &Ledger{group: group, byName: sortedBy(compareNames), lanes: map[lane]*btree.BTreeG[*ownRef]{},
+		revisions: map[uint64]map[kind][]uint64{}, blocks: map[string]*treev1.PendingRef{}, stale: map[uint64]bool{}}
+}
+
+func (l *Ledger) find(ref catalog.Ref) *ownRef {
+	r, _ := l.byName.Get(&ownRef{PendingRef: &treev1.PendingRef{Repository: ref.Repository, Tag: ref.Tag}})
+	return r
+}
+
+// Update applies changes, in which nil is a ref that is no longer pending. The ledger keeps the values, so nobody may
+// modify them. snap must not be older than they are. replaced is called for each ref that differs.
+func (l *Ledger) Update(
+	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, replaced func(was, now *treev1.PendingRef),
+) {
+	l.follow(snap)
+	for ref, p := range changes {
+		var was *treev1.PendingRef
+		old := l.find(ref)
+		if old != nil {
+			was = old.PendingRef
+		}
+		if was != p {
+			l.replace(old, p, snap)
+			replaced(was, p)
+		}
+	}
+}
+
+// follow looks again at the refs whose records may have changed.
+func (l *Ledger) follow(snap *catalog.Snapshot) {
+	was, now := l.at, snap.Position()
+	l.at = now
+	if was.GetEpoch() != now.GetEpoch() || was.GetScope() != now.GetScope() ||
+		now.GetRevision()-was.GetRevision() > uint64(l.byName.Len()) {
+		for _, r := range l.byName.Items() {
+			l.replace(r, r.PendingRef, snap)
+		}
+		return
+	}
+	for rec := range snap.Since(was.GetRevision()) {
+		if rec.GetRevision() > now.GetRevision() {
+			break // a resync has brought it
+		}
+		if r := l.find(catalog.RefOf(rec)); r != nil {
+			l.replace(r, r.PendingRef, snap)
+		}
+	}
+}
+
+// replace replaces a ref. Both old and p may be nil.
+func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
+	if old != nil {
+		in := old.lane.Value()
+		l.byName.Delete(old)
+		if l.lanes[in].Delete(old); l.lanes[in].Len() == 0 {
+			delete(l.lanes, in)
+		}
+		l.index(old, false)
+	}
+	if p == nil {
+		return
+	}
+	rec, _ := records.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+	in := lane{state: p.GetState()}
+	if releases := rec.GetReleases(); len(releases) > 0 {
+		in.rollout = releases[len(releases)-1].GetRollout()
+	}
+	if l.lanes[in] == nil {
+		l.lanes[in] = sortedBy(newestFirst)
+	}
+	r := &ownRef{p, rec.GetRevision(), unique.Make(kindOf(p, rec, l.group)), unique.Make(in)}
+	l.byName.Set(r)
+	l.lanes[in].Set(r)
+	l.index(r, true)
+}
+
+// index adds the revisions of a ref to the index, or removes them.
+func (l *Ledger) index(r *ownRef, add bool) {
+	// They differ for a moment after a record has changed. A reader may have either record.
+	for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.recorded}) {
+		if revision == 0 {
+			continue
+		}
+		block, k := revision/blockSize, r.kind.Value()
+		if l.stale[block] = true; l.revisions[block] == nil {
+			l.revisions[block] = map[kind][]uint64{}
+		}
+		kinds := l.revisions[block]
+		if i, _ := slices.BinarySearch(kinds[k], revision); add {
+			kinds[k] = slices.Insert(kinds[k], i, revision)
+		} else if kinds[k] = slices.Delete(kinds[k], i, i+1); len(kinds[k]) == 0 {
+			delete(kinds, k)
+		}
+	}
+}
+
+// ends returns the refs that a site may list, and those that mark where the list has gaps. The newest come first.
+func (l *Ledger) ends() (refs []*ownRef) {
+	take := func(each func(func(*ownRef) bool), n int) {
+		each(func(r *ownRef) bool {
+			refs, n = append(refs, r), n-1
+			return n > 0
+		})
+	}
+	for in, same := range l.lanes {
+		if take(same.Scan, maxDetailed+1); isOpen(in.state) {
+			take(same.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
+		}
+	}
+	slices.SortFunc(refs, newestFirst)
+	return slices.Compact(refs)
+}
+
+// count returns the number of refs in a state.
+func (l *Ledger) count(state string) (n uint64) {
+	for in, same := range l.lanes {
+		if in.state == state {
+			n += uint64(same.Len())
+		}
+	}
+	return n
+}
