@@ -11,14 +11,21 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// deletionsPage is the number of deletions that are asked for at once.
+const deletionsPage = 5000
+
 func (a *app) deletionsCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
 		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			r, err := client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{})
-			if err != nil {
-				return err
+			all := &adminv1.DeletionsResponse{}
+			for more := true; more; more = all.Next != "" {
+				page, err := client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next})
+				if err != nil {
+					return err
+				}
+				all.Deletions, all.Next = append(all.Deletions, page.GetDeletions()...), page.GetNext()
 			}
-			return a.print(view.DeletionsOf(r))
+			return a.print(view.DeletionsOf(all))
 		})
 	}
 	cmd := &cobra.Command{

@@ -109,6 +109,8 @@ type Machine struct {
 	// sums of recent revisions. They are not replicated: a restored machine starts without them, and no
 	// result depends on them.
 	sums *btree.BTreeG[sumAt]
+	// recent is nil until a deletion needs it, and after records were removed.
+	recent *recentDeletions
 	// snap is the last snapshot, while nothing has changed since.
 	snap *Snapshot
 	// level of the current command: see FeatureLevel. It is set during Apply only.
@@ -143,7 +145,7 @@ type state struct {
 	replacing   bool               // the current resync brings the accepted epoch
 	restoring   string             // ID of the current restore
 	conflicts   *btree.BTreeG[*catalogv1.Conflict]
-	deletions   *btree.BTreeG[*catalogv1.Deletion]
+	deletions   *deletionSet
 
 	rollouts *btree.BTreeG[*catalogv1.Rollout] // by ID
 	policies []*catalogv1.Policy               // in their order; replaced, never modified
@@ -187,7 +189,7 @@ func New() *Machine {
 			position:   &catalogv1.Position{},
 			resyncSeen: newSeen(),
 			conflicts:  btree.NewBTreeGOptions(lessConflict, treeOptions),
-			deletions:  btree.NewBTreeGOptions(lessDeletion, treeOptions),
+			deletions:  newDeletionSet(),
 
 			rollouts: btree.NewBTreeGOptions(lessRollout, treeOptions),
 		},
@@ -273,6 +275,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_ForgetGroup:
 		m.groups.Delete(&catalogv1.Group{Path: k.ForgetGroup.GetPath()})
 	case *catalogv1.Change_Prune:
+		m.recent = nil
 		refs, err = m.prune(k.Prune.GetThrough(), k.Prune.GetEarly())
 	case *catalogv1.Change_NoteConflict:
 		err = m.noteConflict(k.NoteConflict)

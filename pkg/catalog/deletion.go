@@ -3,7 +3,6 @@ package catalog
 import (
 	"cmp"
 	"iter"
-	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -75,79 +74,24 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 
 // tooManyDeletions reports whether the listed deletions, of which that of rec is the last, need an approval.
 func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
-	vanished, anyHeld := m.vanished()
-	propagated := m.propagated()
-	all := slices.Concat(vanished, propagated)
-	limit := max(deletionsFree, (m.records.live+len(propagated))/deletionsShare)
+	r := m.recentDeletions()
+	r.add(rec)
+	all := m.deletions.vanished + len(r.propagated)
+	limit := max(deletionsFree, (m.records.live+len(r.propagated))/deletionsShare)
 	if m.level < LifecycleLevel {
-		return len(all) > limit
+		return all > limit
 	}
-	if len(all) > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
+	if all > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
 		return true
 	}
-	if !anyHeld && !m.isNewest(rec) {
-		return false
-	}
-	repos := map[string]bool{}
-	for _, rec := range all {
-		if len(repos) < manyRepositories && !repos[rec.Repository] && m.isNewest(rec) {
-			repos[rec.Repository] = true
-		}
-	}
-	return len(repos) == manyRepositories
-}
-
-// isNewest reports whether a record is an image, and its repository has no newer one that is live.
-func (m *Machine) isNewest(rec *catalogv1.Record) bool {
-	for other := range (&Snapshot{state: m.state}).Releases(rec.Repository) {
-		if !Optional(other) && CompareAge(other, rec) < 0 {
-			return false
-		}
-	}
-	return IsRelease(rec.Tag)
+	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
+	return (anyHeld || IsRelease(rec.Tag) && r.isNewest(&m.state, release{rec.Repository, AgeOf(rec)})) && r.hitsMany(&m.state)
 }
 
 // notedAhead reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
 // since its grace period would last until that time.
 func (m *Machine) notedAhead(d *catalogv1.Deletion) bool {
 	return m.level >= 1 && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
-}
-
-// vanished returns the records with a listed deletion that is to be propagated, and whether one of these is held.
-func (s *state) vanished() (records []*catalogv1.Record, anyHeld bool) {
-	var last Ref
-	s.deletions.Scan(func(d *catalogv1.Deletion) bool {
-		if ref := (Ref{d.Repository, d.Tag}); ref != last && !d.Expires {
-			rec, _ := s.get(ref)
-			records, last = append(records, cmp.Or(rec, &catalogv1.Record{})), ref
-		}
-		anyHeld = anyHeld || d.Held
-		return true
-	})
-	return records, anyHeld
-}
-
-// propagated returns the tombstones within the window that come from deletions observed at a registry.
-// Those that a person requested have no origin.
-func (m *Machine) propagated() (tombstones []*catalogv1.Record) {
-	latest := m.time()
-	since := latest.Add(-deletionWindow)
-	m.records.opened(m.records.byRevision.Reverse)(func(rec *catalogv1.Record) bool {
-		at := rec.PublishedAt.AsTime()
-		if m.level >= 1 {
-			// A record of a leader whose clock was ahead is not newer than those after it.
-			at = earlier(at, latest)
-			latest = at
-		}
-		if at.Before(since) {
-			return false
-		}
-		if Tombstone(rec) && rec.Origin != "" {
-			tombstones = append(tombstones, rec)
-		}
-		return true
-	})
-	return tombstones
 }
 
 func earlier(a, b time.Time) time.Time {
@@ -159,14 +103,7 @@ func earlier(a, b time.Time) time.Time {
 
 // holdDeletions holds all listed deletions except those that will be restored.
 func (m *Machine) holdDeletions() {
-	var free []*catalogv1.Deletion
-	m.deletions.Scan(func(d *catalogv1.Deletion) bool {
-		if !d.Held && !d.Expires {
-			free = append(free, d)
-		}
-		return true
-	})
-	for _, d := range free {
+	for _, d := range m.deletions.unheld.Items() {
 		d = proto.CloneOf(d)
 		d.Held = true
 		m.deletions.Set(d)
@@ -231,6 +168,9 @@ func (m *Machine) forgetDeletions(ref Ref, site string) int {
 	for _, d := range gone {
 		m.deletions.Delete(d)
 	}
+	if m.deletions.vanished == 0 {
+		m.recent = nil
+	}
 	return len(gone)
 }
 
@@ -248,6 +188,12 @@ func validateDeletion(d *catalogv1.Deletion) *Refusal {
 // AllDeletions yields the deletions that have not been propagated, ordered by ref and site.
 func (s *Snapshot) AllDeletions() iter.Seq[*catalogv1.Deletion] {
 	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Scan(yield) }
+}
+
+// DeletionsAfter yields those of AllDeletions whose refs come after one.
+func (s *Snapshot) DeletionsAfter(ref Ref) iter.Seq[*catalogv1.Deletion] {
+	ref.Tag += "\x00"
+	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionAt(ref, ""), yield) }
 }
 
 // Deletion returns the listed deletion of a ref at a site, or nil.

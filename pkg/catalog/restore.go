@@ -27,6 +27,7 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.records = newRecordSet()
 		m.sums.Clear()
 		m.deletions.Clear()
+		m.recent = nil
 		m.rollouts.Clear()
 		m.position, m.ancestors, m.founded, m.restoring = &catalogv1.Position{}, nil, false, r.Id
 		m.accepted, m.demand, m.freezesAbove, m.tokens, m.released = "", nil, nil, nil, nil

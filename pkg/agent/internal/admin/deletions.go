@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -26,10 +27,17 @@ func (s *Server) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (
 		s.deletions)
 }
 
-func (s *Server) deletions(context.Context, *adminv1.DeletionsRequest, string) (*adminv1.DeletionsResponse, error) {
+func (s *Server) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
 	resp := &adminv1.DeletionsResponse{}
-	for d := range s.Parts.Node.Catalog().AllDeletions() {
+	var last catalog.Ref
+	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
+	for d := range s.Parts.Node.Catalog().DeletionsAfter(last) {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
+			resp.Next = last.String()
+			break
+		}
+		last = ref
 		_, rec := s.Parts.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
 			NotedAt: d.GetNotedAt(), State: "noted"}

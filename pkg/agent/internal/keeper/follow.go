@@ -260,22 +260,26 @@ func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 // deletionWatch follows the state of this site's deletions in the catalog, which changes without a record.
 type deletionWatch struct {
 	held    int
-	restore map[catalog.Ref]bool // those that were put into the queue
+	last    *catalogv1.Deletion                 // see LastRestore
+	restore map[catalog.Ref]*catalogv1.Deletion // those that were put into the queue
 }
 
 func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
-	held, restore := 0, map[catalog.Ref]bool{}
-	for d := range snap.AllDeletions() {
-		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		switch {
-		case d.GetSite() != f.Config.Site:
-		case d.GetRestore():
-			if restore[ref] = true; !w.restore[ref] {
-				f.Queue.Add(work.KeyOf(ref))
+	own := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
+	restored := func(d *catalogv1.Deletion) bool { return own(d) && d.GetRestore() }
+	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return own(d) && d.GetHeld() && !d.GetRestore() })
+	if snap.CountDeletions(restored) == 0 {
+		w.restore = nil
+	} else if w.last != snap.LastRestore() {
+		restore := map[catalog.Ref]*catalogv1.Deletion{}
+		for d := range snap.AllDeletions() {
+			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); restored(d) {
+				if restore[ref] = d; w.restore[ref] != d {
+					f.Queue.Add(work.KeyOf(ref))
+				}
 			}
-		case d.GetHeld():
-			held++
 		}
+		w.last, w.restore = snap.LastRestore(), restore
 	}
 	if held > 0 && w.held == 0 {
 		f.Events.Warning("DeletionsHeld", "", "many tags vanished from this registry; their deletion waits for approval: "+
@@ -285,7 +289,7 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	if held != w.held {
 		f.Report.Set()
 	}
-	w.held, w.restore = held, restore
+	w.held = held
 }
 
 // hurryEvery is the least time between two events that end the waits of failed refs.

@@ -140,24 +140,22 @@ func unlist(ref catalog.Ref, site string) *catalogv1.Change {
 }
 
 // HeldDeletions returns how many of this site's deletions wait for an operator's approval.
-func (p *Publisher) HeldDeletions() (n int) {
-	for d := range p.Desired.Catalog().AllDeletions() {
-		if d.GetSite() == p.Config.Site && d.GetHeld() && !d.GetRestore() {
-			n++
-		}
-	}
-	return n
+func (p *Publisher) HeldDeletions() int {
+	return p.Desired.Catalog().CountDeletions(func(d *catalogv1.Deletion) bool {
+		return d.GetSite() == p.Config.Site && d.GetHeld() && !d.GetRestore()
+	})
 }
 
 // DropOrphaned removes the deletions of sites from the list that were removed from the tree: no agent there
 // would ever complete them. It does nothing except at the root of headquarters.
 func (p *Publisher) DropOrphaned(ctx context.Context) error {
 	snap := p.Desired.Catalog()
-	if !p.Config.Headquarters() || !p.Node.IsRoot() {
+	orphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
+	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(orphaned) == 0 {
 		return nil
 	}
 	for d := range snap.AllDeletions() {
-		if !snap.Member(d.GetSite()).GetRemoved() {
+		if !orphaned(d) {
 			continue
 		}
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}

@@ -223,7 +223,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, tally(snap.AllConflicts(), func(*catalogv1.Conflict) bool { return true }))
 		gauge(ch, descExisting, float64(m.Existing()))
-		gauge(ch, descDeletions, tally(snap.AllDeletions(), (*catalogv1.Deletion).GetHeld))
+		gauge(ch, descDeletions, float64(snap.CountDeletions((*catalogv1.Deletion).GetHeld)))
 	}
 }
 

@@ -1,0 +1,179 @@
+package catalog
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"github.com/tidwall/btree"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// recentDeletions is a cache for the limits of deletions. It is not replicated: a new one gives the same answers. It
+// reads each new record once, and checks its entries only when it uses them.
+//
+// The window has the records after the last one that was published before since. So a record of a leader whose clock
+// was ahead is not newer than those after it.
+type recentDeletions struct {
+	since           time.Time
+	before, through uint64                       // the window is the revisions after before, up to through
+	byTime          *btree.BTreeG[datedRevision] // its records
+
+	// The tombstones in the window that come from deletions observed at a registry. Those that a person requested have
+	// no origin.
+	propagated map[Ref]uint64
+	inOrder    []revisedRef
+
+	deleted  *btree.BTreeG[release] // the propagated and the listed releases, by repository and newest first
+	newest   map[string]*Age        // the newest live release of some repositories; nil: there is none
+	suspects map[string]bool        // repositories whose newest release may be deleted
+}
+
+type datedRevision struct {
+	at       time.Time
+	revision uint64
+}
+
+type revisedRef struct {
+	Ref
+	revision uint64
+}
+
+type release struct {
+	repository string
+	Age
+}
+
+func lessRelease(a, b release) bool {
+	if c := strings.Compare(a.repository, b.repository); c != 0 || a.Tag == "" || b.Tag == "" {
+		return c < 0 || c == 0 && b.Tag != "" // an empty tag searches for the first of a repository
+	}
+	return cmp.Or(a.Compare(b.Age), cmp.Compare(b.Revision, a.Revision)) < 0
+}
+
+// recentDeletions returns the cache, brought up to date.
+func (m *Machine) recentDeletions() *recentDeletions {
+	since, r := m.time().Add(-deletionWindow), m.recent
+	now := &Snapshot{state: m.state}
+	if r == nil || since.Before(r.since) || r.before > 0 && now.At(r.before) == nil {
+		r = m.newRecentDeletions(since)
+	}
+	for rec := range now.Since(r.through) {
+		r.read(rec, m.deletions.hasVanished(RefOf(rec)))
+	}
+	for s, ok := r.byTime.Min(); ok && s.at.Before(since); s, ok = r.byTime.Min() {
+		if r.byTime.Delete(s); s.revision > r.before && now.At(s.revision) != nil {
+			r.before = s.revision
+		}
+	}
+	for ; len(r.inOrder) > 0 && r.inOrder[0].revision <= r.before; r.inOrder = r.inOrder[1:] {
+		if old := r.inOrder[0]; r.propagated[old.Ref] == old.revision {
+			delete(r.propagated, old.Ref)
+		}
+	}
+	r.since, m.recent = since, r
+	return r
+}
+
+func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
+	r := &recentDeletions{
+		byTime: btree.NewBTreeGOptions(func(a, b datedRevision) bool {
+			return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.revision, b.revision)) < 0
+		}, treeOptions),
+		propagated: map[Ref]uint64{}, deleted: btree.NewBTreeGOptions(lessRelease, treeOptions),
+		newest: map[string]*Age{}, suspects: map[string]bool{},
+	}
+	for rec := range m.records.opened(m.records.byRevision.Reverse) {
+		if rec.PublishedAt.AsTime().Before(since) {
+			r.before, r.through = rec.Revision, rec.Revision
+			break
+		}
+	}
+	m.deletions.Scan(func(d *catalogv1.Deletion) bool {
+		if !d.Expires {
+			rec, _ := m.get(Ref{d.Repository, d.Tag})
+			r.add(rec)
+		}
+		return true
+	})
+	return r
+}
+
+// read reads the next record.
+func (r *recentDeletions) read(rec *catalogv1.Record, listed bool) {
+	ref, age := RefOf(rec), AgeOf(rec)
+	r.through = rec.Revision
+	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
+	delete(r.propagated, ref)
+	if Tombstone(rec) && rec.Origin != "" {
+		r.propagated[ref], r.inOrder = rec.Revision, append(r.inOrder, revisedRef{ref, rec.Revision})
+	}
+	if listed || r.propagated[ref] > 0 {
+		r.add(rec)
+	}
+	switch newest, known := r.newest[ref.Repository]; {
+	case newest != nil && newest.Tag == ref.Tag:
+		delete(r.newest, ref.Repository)
+		r.suspects[ref.Repository] = true
+	case known && isLiveRelease(rec) && (newest == nil || age.Compare(*newest) < 0):
+		r.newest[ref.Repository] = &age
+	}
+}
+
+func isLiveRelease(rec *catalogv1.Record) bool {
+	return IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec)
+}
+
+// add notes that a record is listed or propagated.
+func (r *recentDeletions) add(rec *catalogv1.Record) {
+	if rec != nil && IsRelease(rec.Tag) {
+		r.deleted.Set(release{rec.Repository, AgeOf(rec)})
+		r.suspects[rec.Repository] = true
+	}
+}
+
+// isNewest reports whether a release has no newer one that is live.
+func (r *recentDeletions) isNewest(s *state, x release) bool {
+	newest, known := r.newest[x.repository]
+	if !known {
+		for rec := range s.records.opened(s.records.of(x.repository)) {
+			if age := AgeOf(rec); isLiveRelease(rec) && (newest == nil || age.Compare(*newest) < 0) {
+				newest = &age
+			}
+		}
+		r.newest[x.repository] = newest
+	}
+	return newest == nil || newest.Compare(x.Age) >= 0
+}
+
+// hitsMany reports whether manyRepositories repositories lose their newest release.
+func (r *recentDeletions) hitsMany(s *state) bool {
+	n := 0
+	for repo := range r.suspects {
+		if !r.hits(s, repo) {
+			delete(r.suspects, repo)
+		} else if n++; n == manyRepositories {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *recentDeletions) hits(s *state, repo string) bool {
+	for {
+		var first release
+		r.deleted.Ascend(release{repository: repo}, func(x release) bool {
+			first = x
+			return false
+		})
+		if first.repository != repo {
+			return false
+		}
+		ref := Ref{repo, first.Tag}
+		if rec, _ := s.get(ref); rec.GetRevision() == first.Revision && (r.propagated[ref] > 0 || s.deletions.hasVanished(ref)) {
+			return r.isNewest(s, first)
+		}
+		r.deleted.Delete(first)
+	}
+}

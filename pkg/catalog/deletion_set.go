@@ -1,0 +1,92 @@
+package catalog
+
+import (
+	"maps"
+
+	"github.com/tidwall/btree"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// deletionSet is the list of deletions, with what follows from it. A clean-up may list a million, so nothing that runs
+// for each of them reads the list.
+type deletionSet struct {
+	*btree.BTreeG[*catalogv1.Deletion]
+	unheld      *btree.BTreeG[*catalogv1.Deletion] // those that are to be propagated, and are not held
+	kinds       map[deletionKind]int
+	vanished    int                 // refs with a deletion that is to be propagated
+	lastRestore *catalogv1.Deletion // see Snapshot.LastRestore
+}
+
+type deletionKind struct {
+	site                   string
+	held, restore, expires bool
+}
+
+func newDeletionSet() *deletionSet {
+	return &deletionSet{BTreeG: btree.NewBTreeGOptions(lessDeletion, treeOptions),
+		unheld: btree.NewBTreeGOptions(lessDeletion, treeOptions), kinds: map[deletionKind]int{}}
+}
+
+func (s *deletionSet) Copy() *deletionSet {
+	return &deletionSet{s.BTreeG.Copy(), s.unheld.Copy(), maps.Clone(s.kinds), s.vanished, s.lastRestore}
+}
+
+func (s *deletionSet) Clear() { *s = *newDeletionSet() }
+
+func (s *deletionSet) Set(d *catalogv1.Deletion) {
+	s.Delete(d)
+	s.count(d, 1)
+	s.BTreeG.Set(d)
+	if !d.Held && !d.Expires {
+		s.unheld.Set(d)
+	}
+	if d.Restore {
+		s.lastRestore = d
+	}
+}
+
+func (s *deletionSet) Delete(d *catalogv1.Deletion) {
+	if old, listed := s.BTreeG.Delete(d); listed {
+		s.unheld.Delete(old)
+		s.count(old, -1)
+	}
+}
+
+// count counts a deletion that is not in the list at the moment.
+func (s *deletionSet) count(d *catalogv1.Deletion, n int) {
+	kind := deletionKind{d.Site, d.Held, d.Restore, d.Expires}
+	if s.kinds[kind] += n; s.kinds[kind] == 0 {
+		delete(s.kinds, kind)
+	}
+	if !d.Expires && !s.hasVanished(Ref{d.Repository, d.Tag}) {
+		s.vanished += n
+	}
+}
+
+// hasVanished reports whether a ref has a deletion that is to be propagated.
+func (s *deletionSet) hasVanished(ref Ref) (has bool) {
+	s.Ascend(deletionAt(ref, ""), func(d *catalogv1.Deletion) bool {
+		same := d.Repository == ref.Repository && d.Tag == ref.Tag
+		has = same && !d.Expires
+		return same && !has
+	})
+	return has
+}
+
+func (s *deletionSet) countWhere(match func(*catalogv1.Deletion) bool) (sum int) {
+	for k, n := range s.kinds {
+		if match(&catalogv1.Deletion{Site: k.site, Held: k.held, Restore: k.restore, Expires: k.expires}) {
+			sum += n
+		}
+	}
+	return sum
+}
+
+// CountDeletions counts listed deletions without reading them. match gets only Site, Held, Restore and Expires.
+func (s *Snapshot) CountDeletions(match func(*catalogv1.Deletion) bool) int {
+	return s.deletions.countWhere(match)
+}
+
+// LastRestore returns a value that changes whenever another deletion is to be restored. Compare it with ==.
+func (s *Snapshot) LastRestore() *catalogv1.Deletion { return s.deletions.lastRestore }
