@@ -117,7 +117,13 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, start string) ([
 // refs returns the refs in the catalog with a prefix.
 func (a *app) refs(ctx context.Context, start string) (refs []string) {
 	a.ask(ctx, func(ctx context.Context, c *client.Client) error {
-		return client.Each(ctx, 0, c.Images, &adminv1.ImagesRequest{Local: true}, func(r *adminv1.ImagesResponse) error {
+		req := &adminv1.ImagesRequest{Local: true}
+		if repository, _, tagged := strings.Cut(start, ":"); tagged {
+			req.Repository = repository
+		} else if start != "" {
+			req.Repository = "{" + start + "*," + start + "*/**}"
+		}
+		return client.Each(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), start) {
 				refs = append(refs, r.GetRef())
 			}

@@ -63,7 +63,7 @@ func (a *app) tellBelow(ctx context.Context, c *client.Client, req *adminv1.Imag
 	if name == "" || strings.ContainsAny(name, `*?[{\`) {
 		return nil
 	}
-	req.Repository = name + "/**"
+	req.Repository, req.Newest = name+"/**", 1
 	doc, err := listImages(ctx, c, req)
 	if err == nil && len(doc.Images) > 0 {
 		fmt.Fprintf(a.stderr, "There is no repository %s. To list those below it, run: fanoutctl images '%[1]s/**'\n", screen.Clean(name))

@@ -149,3 +149,18 @@ func WithoutPull(args []string) []string {
 	}
 	return args
 }
+
+// Finder returns a search for images by a part of their name or digest, or by a reference that was pasted.
+func Finder(text string) func(ref, digest string) bool {
+	if text == "" {
+		return func(string, string) bool { return true }
+	}
+	p := Parse(strings.ToLower(text))
+	names := []string{Join(p.Whole(), p.Tag, ""), Join(p.Repository, p.Tag, "")}
+	return func(ref, digest string) bool {
+		ref = strings.ToLower(ref + " " + digest)
+		return strings.Contains(digest, p.Digest) && slices.ContainsFunc(names, func(name string) bool {
+			return strings.Contains(ref, name)
+		})
+	}
+}

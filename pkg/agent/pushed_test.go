@@ -172,14 +172,18 @@ func testImagesHeld(t *testing.T) {
 	hq.stage("prod/**")
 	digest := hq.push("prod/web:1")
 	gd.state("prod/web:1", "held")
-	size := func(*catalogv1.Record) int64 { return 0 }
-	if got := gd.admin.Overview.Images("**", false, size); len(got) != 1 || got[0].GetHeld() != digest || got[0].GetDigest() != "" || got[0].GetDeleted() {
+	images := func() (all []*adminv1.ImagesResponse) {
+		_ = gd.admin.Overview.Images(t.Context(), nil, func(*catalogv1.Record) int64 { return 0 },
+			func(x *adminv1.ImagesResponse) error { all = append(all, x); return nil })
+		return all
+	}
+	if got := images(); len(got) != 1 || got[0].GetHeld() != digest || got[0].GetDigest() != "" || got[0].GetDeleted() {
 		t.Errorf("%v", got)
 	}
 	at := hq.Node.Catalog().Position().GetRevision()
 	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{Revision: at + 1, Expect: at, Repository: "prod/web", Tag: "1"}}})
 	waitFor(t, "the image is gone", func() error {
-		if got := gd.admin.Overview.Images("**", false, size); len(got) > 0 {
+		if got := images(); len(got) > 0 {
 			return fmt.Errorf("%v", got)
 		}
 		return nil

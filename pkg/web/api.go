@@ -5,10 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"math"
 	"net/http"
-	"slices"
 	"strconv"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -188,9 +187,13 @@ func images(r *http.Request, f Fabric) (any, error) {
 		return nil, status.Error(codes.InvalidArgument, "limit is not a positive number")
 	}
 	newest := r.FormValue("sort") == "newest" // else by name
-	found := finder(r.FormValue("contains"))
+	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: all, Contains: r.FormValue("contains")}
+	if newest && limit > 0 && limit < math.MaxInt32 {
+		req.Newest = uint32(limit) + 1 // one more shows that there are more
+	}
+	found := pasted.Finder(req.Contains) // an older root sends all images
 	doc := ImageList{Images: view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}}
-	err = f.Images(r.Context(), &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: all}, func(m *adminv1.ImagesResponse) error {
+	err = f.Images(r.Context(), req, func(m *adminv1.ImagesResponse) error {
 		if !found(m.GetRef(), m.GetDigest()) {
 			return nil
 		}
@@ -211,18 +214,6 @@ func images(r *http.Request, f Fabric) (any, error) {
 		}
 	}
 	return doc, err
-}
-
-// finder returns a search for images by a part of their name or digest, or by a reference that was pasted.
-func finder(text string) func(ref, digest string) bool {
-	p := pasted.Parse(strings.ToLower(text))
-	names := []string{pasted.Join(p.Whole(), p.Tag, ""), pasted.Join(p.Repository, p.Tag, "")}
-	return func(ref, digest string) bool {
-		ref += " " + digest
-		return strings.Contains(digest, p.Digest) && slices.ContainsFunc(names, func(name string) bool {
-			return strings.Contains(strings.ToLower(ref), name)
-		})
-	}
 }
 
 // writeJSON writes a document.

@@ -155,12 +155,7 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	show := func() error {
-		for _, image := range s.Parts.Overview.Images(wanted, req.GetAll(), s.Parts.Content.ClosureSize) {
-			if err := stream.Send(image); err != nil {
-				return err
-			}
-		}
-		return nil
+		return s.Parts.Overview.Images(stream.Context(), req, s.Parts.Content.ClosureSize, stream.Send)
 	}
 	if req.GetLocal() {
 		if err := s.Parts.Node.CheckReplayed(); err != nil {

@@ -2,13 +2,18 @@ package overview
 
 import (
 	"cmp"
+	"context"
 	"iter"
 	"slices"
 	"strings"
+	"time"
+
+	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -25,72 +30,173 @@ func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 	return slices.SortedFunc(records, catalog.CompareAge)
 }
 
-// lastPublished returns records in the order in which lists show them: the one that changed last comes first.
-func lastPublished(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
-	return slices.SortedFunc(records, func(x, y *catalogv1.Record) int {
-		return cmp.Or(y.GetPublishedAt().AsTime().Compare(x.GetPublishedAt().AsTime()),
-			cmp.Compare(y.GetRevision(), x.GetRevision()), catalog.RefOf(x).Compare(catalog.RefOf(y)))
-	})
+// published is the place of an image in lists by time.
+type published struct {
+	ref      catalog.Ref
+	at       time.Time
+	revision uint64
 }
 
-// Images returns the images in the repositories that match a pattern, sorted by name, and at how many sites each is.
-// With all, signatures and deleted tags are included. size returns the size of an image.
-func (o *Overview) Images(pattern string, all bool, size func(*catalogv1.Record) int64) []*adminv1.ImagesResponse {
-	list := lastPublished(func(yield func(*catalogv1.Record) bool) {
-		snap := o.Node.Catalog()
-		for repository := range snap.Repositories(pattern) {
-			for raw := range snap.Repository(repository) {
-				signature := catalog.SignedDigest(raw.GetTag()) != ""
-				gone := o.Desired.Project(raw).GetDeleted() && desired.HeldReason(raw, o.Desired.Project(raw)) == ""
-				if (all || !signature && !gone) && !yield(raw) {
+func publishedOf(rec *catalogv1.Record) published {
+	return published{catalog.RefOf(rec), rec.GetPublishedAt().AsTime(), rec.GetRevision()}
+}
+
+// compare puts the image first that changed last.
+func (x published) compare(y published) int {
+	return cmp.Or(y.at.Compare(x.at), cmp.Compare(y.revision, x.revision), x.ref.Compare(y.ref))
+}
+
+// selection is the records that a request for images selects.
+type selection struct {
+	ctx      context.Context // when it ends, so do the records
+	snap     *catalog.Snapshot
+	pattern  string
+	selected func(*catalogv1.Record) bool
+}
+
+// byName yields the records in the order of "repository:tag".
+func (s selection) byName(yield func(*catalogv1.Record) bool) {
+	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
+	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
+		for raw := range s.snap.Repository(repository) {
+			if s.ctx.Err() != nil || s.selected(raw) && !yield(raw) {
+				return
+			}
+		}
+	}
+}
+
+// newest returns up to n images, the one that changed last first. In the whole catalog it reads only the end.
+func (s selection) newest(n int) (top []published) {
+	keep := func() {
+		slices.SortFunc(top, published.compare)
+		top = top[:min(n, len(top))]
+	}
+	add := func(raw *catalogv1.Record) bool {
+		if top = append(top, publishedOf(raw)); len(top) >= 2*n {
+			keep()
+		}
+		return true
+	}
+	if s.pattern != "**" {
+		s.byName(add)
+	} else {
+		for end, step := s.snap.Position().GetRevision(), uint64(n); end > 0 && len(top) < n; step *= 2 {
+			start := end - min(end, step)
+			for raw := range s.snap.Since(start) {
+				if raw.GetRevision() > end || s.ctx.Err() != nil {
+					break
+				}
+				if s.selected(raw) {
+					add(raw)
+				}
+			}
+			end = start
+		}
+	}
+	keep()
+	return top
+}
+
+// Images sends the images that a request selects, sorted by name, and at how many sites each is. It keeps only one
+// batch in memory. size returns the size of an image.
+func (o *Overview) Images(
+	ctx context.Context, req *adminv1.ImagesRequest, size func(*catalogv1.Record) int64,
+	send func(*adminv1.ImagesResponse) error,
+) error {
+	found := pasted.Finder(req.GetContains())
+	s := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
+		image := o.image(raw)
+		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && found(image.Ref, image.Digest)
+	}}
+	counted := 0 // only the root knows the sites
+	if o.Node.IsRoot() {
+		counted = maxCounted / max(1, len(o.Node.Health().Sites))
+	}
+	records, top := iter.Seq[*catalogv1.Record](s.byName), []published(nil)
+	if n := int(req.GetNewest()); n > 0 {
+		top = s.newest(n)
+		named := slices.SortedFunc(slices.Values(top), func(x, y published) int {
+			return strings.Compare(x.ref.String(), y.ref.String())
+		})
+		records = func(yield func(*catalogv1.Record) bool) {
+			for _, x := range named {
+				if raw, _ := s.snap.Get(x.ref); !yield(raw) {
 					return
 				}
 			}
 		}
-	})
-	images := make([]*adminv1.ImagesResponse, 0, len(list))
-	left := maxCounted
-	for part := range slices.Chunk(list, countBatch) {
-		counts := o.count(part, &left)
-		for i, raw := range part {
-			rec := o.Desired.Project(raw)
-			image := &adminv1.ImagesResponse{
-				Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
-				MediaType: rec.GetTarget().GetMediaType(), Size: size(rec), Revision: rec.GetRevision(),
-				PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
-				Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
-				PinnedUntil: catalog.PinnedUntil(raw),
+	} else if counted > 0 && s.snap.Len() > counted {
+		top = s.newest(counted)
+	}
+	isCounted := func(*catalogv1.Record) bool { return counted > 0 }
+	if counted > 0 && len(top) >= counted {
+		last := top[counted-1]
+		isCounted = func(raw *catalogv1.Record) bool { return publishedOf(raw).compare(last) <= 0 }
+	}
+	var batch []*catalogv1.Record
+	for raw := range records {
+		if batch = append(batch, raw); len(batch) == countBatch {
+			if err := o.sendImages(batch, isCounted, size, send); err != nil {
+				return err
 			}
-			if desired.HeldReason(raw, rec) != "" {
-				image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
-			}
-			if i < len(counts) && !image.GetDeleted() && !image.GetExpired() {
-				image.Delivered, image.Sites = counts[i].delivered, counts[i].sites
-			}
-			images = append(images, image)
+			batch = batch[:0]
 		}
 	}
-	slices.SortFunc(images, func(x, y *adminv1.ImagesResponse) int { return strings.Compare(x.GetRef(), y.GetRef()) })
-	return images
+	if ctx.Err() != nil {
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	return o.sendImages(batch, isCounted, size, send)
+}
+
+func (o *Overview) sendImages(
+	batch []*catalogv1.Record, isCounted func(*catalogv1.Record) bool, size func(*catalogv1.Record) int64,
+	send func(*adminv1.ImagesResponse) error,
+) error {
+	counts := o.count(slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
+	for _, raw := range batch {
+		image := o.image(raw)
+		if image.Size = size(o.Desired.Project(raw)); !image.Deleted && !image.Expired {
+			image.Delivered, image.Sites = counts[raw].delivered, counts[raw].sites
+		}
+		if err := send(image); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// image describes a record, without its size and its sites.
+func (o *Overview) image(raw *catalogv1.Record) *adminv1.ImagesResponse {
+	rec := o.Desired.Project(raw)
+	image := &adminv1.ImagesResponse{
+		Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
+		MediaType: rec.GetTarget().GetMediaType(), Revision: rec.GetRevision(),
+		PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
+		Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
+		PinnedUntil: catalog.PinnedUntil(raw),
+	}
+	if desired.HeldReason(raw, rec) != "" {
+		image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
+	}
+	return image
 }
 
 // count is at how many sites a ref is, and at how many it should be.
 type count struct{ delivered, sites uint32 }
 
-// count counts the sites of some refs. Only the root knows them. left is how many states may still be counted.
-func (o *Overview) count(list []*catalogv1.Record, left *int) (out []count) {
-	if !o.Node.IsRoot() {
+// count counts the sites of some records.
+func (o *Overview) count(list []*catalogv1.Record) map[*catalogv1.Record]count {
+	if len(list) == 0 {
 		return nil
 	}
+	out := map[*catalogv1.Record]count{}
 	refs := make([]catalog.Ref, len(list))
 	for i, rec := range list {
 		refs[i] = catalog.RefOf(rec)
 	}
 	view := o.Node.Health(refs...)
 	for i, rec := range list {
-		if *left -= len(view.Sites); *left < 0 {
-			return out
-		}
 		var c count
 		for _, h := range view.Sites {
 			if h.GetRegistryType() == "none" {
@@ -104,7 +210,7 @@ func (o *Overview) count(list []*catalogv1.Record, left *int) (out []count) {
 			}
 			c.sites++
 		}
-		out = append(out, c)
+		out[rec] = c
 	}
 	return out
 }
