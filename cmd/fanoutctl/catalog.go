@@ -67,6 +67,7 @@ The restored catalog starts a new epoch at the saved revision. Groups that had r
 than that revision continue automatically. Groups that had received newer revisions keep what they
 have and report "foreign epoch" until an operator runs "fanoutctl epoch accept" there.
 
+The root of headquarters needs free space for a copy of FILE in its dataDir.
 If the restore is interrupted, nothing can be published until you run it again.`,
 		Example: `  fanoutctl --server hq-a:7400 catalog restore /backup/catalog
   gunzip < /backup/catalog.gz | fanoutctl catalog restore -`,
@@ -163,18 +164,29 @@ func completeFiles(*cobra.Command, []string, string) ([]string, cobra.ShellCompD
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
+// checkedCatalog is a saved catalog without its records.
+type checkedCatalog struct {
+	*catalog.Snapshot
+	records uint64
+}
+
+func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
+	c.Snapshot, err = catalog.Scan(r, func(*catalogv1.Record) error { c.records++; return nil })
+	return c, err
+}
+
 // download writes an agent's catalog to w, and checks at the same time that it is complete.
-func download(ctx context.Context, c *client.Client, w io.Writer) (*catalog.Snapshot, error) {
+func download(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
 	type read struct {
-		m   *catalog.Machine
-		err error
+		saved checkedCatalog
+		err   error
 	}
 	in, out := io.Pipe()
 	result := make(chan read, 1)
 	go func() {
-		m, err := catalog.Restore(in)
+		saved, err := checkCatalog(in)
 		in.CloseWithError(err) // never fails
-		result <- read{m, err}
+		result <- read{saved, err}
 	}()
 	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
 		if _, err := w.Write(r.GetData()); err != nil {
@@ -191,18 +203,18 @@ func download(ctx context.Context, c *client.Client, w io.Writer) (*catalog.Snap
 	case got.err != nil:
 		return nil, fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", got.err)
 	}
-	return got.m.Snapshot(), nil
+	return &got.saved, nil
 }
 
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
-	doc := func(snap *catalog.Snapshot) view.SavedCatalog {
+	doc := func(snap *checkedCatalog) view.SavedCatalog {
 		if snap.Partial() != nil {
 			fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
 				screen.Clean(keptOnly(snap.Partial())))
 		}
 		at := snap.Position()
 		return view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: at.GetEpoch(),
-			Revision: at.GetRevision(), Records: uint64(snap.Len())}
+			Revision: at.GetRevision(), Records: snap.records}
 	}
 	if name == "-" {
 		snap, err := download(ctx, c, a.stdout)
@@ -211,7 +223,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		}
 		return err
 	}
-	var snap *catalog.Snapshot
+	var snap *checkedCatalog
 	err := replaceFile(name, func(w io.Writer) (err error) {
 		snap, err = download(ctx, c, w)
 		return err
@@ -286,18 +298,18 @@ func (a *app) restoreCatalog(ctx context.Context, file io.ReadSeeker, name strin
 	if _, err := file.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	m, err := catalog.Restore(file)
+	saved, err := checkCatalog(file)
 	if err != nil {
 		return &advice.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
 	}
-	if part := partOnly(m.Snapshot()); part != "" {
+	if part := partOnly(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {
 			return &advice.Problem{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
 		}
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}
-	if !m.Snapshot().Founded() {
+	if !saved.Founded() {
 		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts, and only the\n"+
 			"releases of that group. Apply your policies again before anyone pushes an image, and repeat the promotions for the other groups.")
 	}

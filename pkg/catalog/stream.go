@@ -141,7 +141,36 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 
 // Restore reads what WriteTo wrote into a new machine. If the stream is truncated, modified or followed by
 // more data, the error wraps ErrCorrupt.
-func Restore(r io.Reader) (*Machine, error) {
+func Restore(r io.Reader) (*Machine, error) { return read(r, (*Machine).restore) }
+
+// Scan checks what WriteTo wrote like Restore, in little memory. It calls each for the records, and returns the rest of
+// the catalog. That has only the records with releases.
+func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
+	var last Ref
+	m, err := read(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
+		rec := item.GetRecord()
+		if rec == nil || first {
+			return m.restore(item, first)
+		}
+		if refusal := validateRecord(rec); refusal != nil {
+			return corrupt("%v", refusal)
+		}
+		if RefOf(rec).Compare(last) <= 0 {
+			return corrupt("%s after %s", RefOf(rec), last)
+		}
+		if rec, last = m.withTracesRestored(rec), RefOf(rec); len(rec.Releases) > 0 {
+			m.put(rec)
+		}
+		return each(rec)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m.Snapshot(), nil
+}
+
+// read gives each item but the trailer to apply, with a new machine.
+func read(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error) (*Machine, error) {
 	in := &itemReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 	m := New()
 	for {
@@ -157,7 +186,7 @@ func Restore(r io.Reader) (*Machine, error) {
 			return m, nil
 		}
 		in.items++
-		if err := m.restore(item, in.items == 1); err != nil {
+		if err := apply(m, item, in.items == 1); err != nil {
 			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items, err)
 		}
 	}

@@ -71,7 +71,13 @@ func ImportOf(r *treev1.Records) *catalogv1.Change {
 
 // BeginRestore proposes all parts of a restore except the last, like a root that dies halfway.
 func (n *Node) BeginRestore(ctx context.Context, saved *catalog.Snapshot) (parts int, err error) {
-	changes := restoreParts(saved, n.cfg.Group, randomID(), randomID())
+	records := func(yield func(*catalogv1.Record, error) bool) {
+		saved.Records()(func(rec *catalogv1.Record) bool { return yield(rec, nil) })
+	}
+	var changes []*catalogv1.Change
+	for c := range restoreParts(saved, records, nil, n.cfg.Group, randomID(), randomID()) {
+		changes = append(changes, c)
+	}
 	for _, c := range changes[:len(changes)-1] {
 		if _, err := n.leadership.Load().propose(ctx, "test", []*catalogv1.Change{c}); err != nil {
 			return 0, err

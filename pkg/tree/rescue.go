@@ -1,9 +1,12 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"runtime"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -29,6 +32,15 @@ const (
 // again.
 func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	saved *catalog.Snapshot) (*catalogv1.Position, error) {
+	return n.RestoreRecords(ctx, actor, saved, func(yield func(*catalogv1.Record, error) bool) {
+		saved.Records()(func(rec *catalogv1.Record) bool { return yield(rec, nil) })
+	})
+}
+
+// RestoreRecords is RestoreCatalog with other records than those in saved, such as those of a file. It reads them twice.
+// The trial is over before the restore begins, so only one copy of the catalog is in memory.
+func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.Snapshot,
+	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
 	if !n.cfg.headquarters() {
 		return nil, refused("group %s follows %s: a catalog is restored at headquarters, %s", n.cfg.Group,
 			grouppath.Parent(n.cfg.Group), grouppath.Headquarters(n.cfg.Group))
@@ -40,8 +52,60 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	if err := restorable(saved); err != nil {
 		return nil, err
 	}
-	parts := restoreParts(saved, n.cfg.Group, randomID(), randomID())
-	end := parts[len(parts)-1].GetRestoreCatalog()
+	settings, err := n.restoredSettings(l, saved)
+	if err != nil {
+		return nil, err
+	}
+	id, epoch := randomID(), randomID()
+	parts := restoreParts(saved, records, settings, n.cfg.Group, id, epoch)
+	total, err := n.tryRestore(ctx, actor, parts)
+	if err != nil {
+		return nil, err
+	}
+	runtime.GC() // or the trial stays in memory while the catalog grows again
+	done := 0
+	for part, err := range parts {
+		// One after the other: each part builds on the one before.
+		var results []catalog.Result
+		if err == nil {
+			results, err = l.propose(ctx, actor, []*catalogv1.Change{part})
+		}
+		if err == nil {
+			err = restoreRefusal(results[0].Err)
+		}
+		switch done++; {
+		case err == nil:
+		case done == 1 && (errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)):
+			return nil, err
+		case errors.Is(err, ErrNotRoot):
+			err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, n.cfg.Group)
+			fallthrough
+		default:
+			return nil, fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
+				"not complete: %w", done, total, err)
+		}
+	}
+	return &catalogv1.Position{Epoch: epoch, Revision: saved.Position().GetRevision(), Sum: saved.Position().GetSum()}, nil
+}
+
+// tryRestore applies the parts of a restore to an empty state machine, and counts them.
+func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error]) (total int, _ error) {
+	trial := catalog.New()
+	for part, err := range parts {
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return 0, err
+		}
+		if err := trial.Apply(&catalogv1.Command{Actor: actor, Level: n.Catalog().Level(),
+			Changes: []*catalogv1.Change{part}})[0].Err; err != nil {
+			return 0, refused("the saved catalog can't be restored: %v", err)
+		}
+		total++
+	}
+	return total, nil
+}
+
+// restoredSettings returns the changes that follow the end of a restore.
+func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
 	if table := saved.Access(); table != nil {
 		part := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}}
 		if err := l.checkAccessLevel(part); err != nil {
@@ -75,38 +139,7 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{
 			ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: r}}})
 	}
-	trial := catalog.New()
-	for _, part := range parts {
-		if err := trial.Apply(&catalogv1.Command{Actor: actor, Level: n.Catalog().Level(),
-			Changes: []*catalogv1.Change{part}})[0].Err; err != nil {
-			return nil, refused("the saved catalog can't be restored: %v", err)
-		}
-	}
-	for i, part := range parts {
-		// One after the other: each part builds on the one before.
-		results, err := l.propose(ctx, actor, []*catalogv1.Change{part})
-		if err == nil {
-			err = restoreRefusal(results[0].Err)
-		}
-		switch {
-		case err == nil:
-		case i == 0 && (errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)):
-			return nil, err
-		case errors.Is(err, ErrNotRoot):
-			err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, n.cfg.Group)
-			fallthrough
-		default:
-			return nil, fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
-				"not complete: %w", i+1, len(parts), err)
-		}
-	}
-	return n.restoredPosition(end), nil
-}
-
-// restoredPosition returns the position after a restore.
-func (n *Node) restoredPosition(end *catalogv1.RestoreCatalog) *catalogv1.Position {
-	saved := end.Ancestors[len(end.Ancestors)-1].Position
-	return &catalogv1.Position{Epoch: end.Epoch, Revision: saved.Revision, Sum: saved.Sum}
+	return parts, nil
 }
 
 // restorable returns an error if a snapshot is not a complete catalog.
@@ -137,46 +170,56 @@ func restoreRefusal(err error) error {
 	return refused("%v", err)
 }
 
-// restoreParts splits a snapshot into changes. Groups that are not below this one are left out.
-func restoreParts(saved *catalog.Snapshot, group, id, epoch string) []*catalogv1.Change {
-	part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
-	var parts []*catalogv1.Change
-	items, size := 0, 0
-	add := func(m proto.Message) *catalogv1.RestoreCatalog {
-		n := proto.Size(m)
-		if items > 0 && (items == maxRestoreItems || size+n > maxRestoreBytes) {
-			parts = append(parts, restoreChange(part))
-			part, items, size = &catalogv1.RestoreCatalog{Id: id}, 0, 0
+// restoreParts splits a saved catalog into changes, and appends some. Groups that are not below this one are left out.
+func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
+	group, id, epoch string) iter.Seq2[*catalogv1.Change, error] {
+	return func(send func(*catalogv1.Change, error) bool) {
+		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
+		items, size, more := 0, 0, true
+		yield := func(c *catalogv1.Change, err error) { more = more && send(c, err) && err == nil }
+		add := func(m proto.Message) *catalogv1.RestoreCatalog {
+			n := proto.Size(m)
+			if items > 0 && (items == maxRestoreItems || size+n > maxRestoreBytes) {
+				yield(restoreChange(part), nil)
+				part, items, size = &catalogv1.RestoreCatalog{Id: id}, 0, 0
+			}
+			items, size = items+1, size+n
+			return part
 		}
-		items, size = items+1, size+n
-		return part
-	}
-	for g := range saved.Groups() {
-		if grouppath.Below(g.GetPath(), group) {
-			p := add(g)
-			p.Groups = append(p.Groups, g)
+		for g := range saved.Groups() {
+			if grouppath.Below(g.GetPath(), group) {
+				p := add(g)
+				p.Groups = append(p.Groups, g)
+			}
+		}
+		for rec, err := range records {
+			if err != nil || !more {
+				yield(nil, err)
+				return
+			}
+			if rec.GetSignature() != nil {
+				rec = catalog.WithSignature(rec, nil) // headquarters signs it again when it sends it
+			}
+			p := add(rec)
+			p.Records = append(p.Records, rec)
+		}
+		for _, r := range saved.Rollouts() {
+			p := add(r)
+			p.Rollouts = append(p.Rollouts, r)
+		}
+		at := saved.Position()
+		part.Policies, part.Freeze = saved.Policies(), freezeOf(saved, group)
+		part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
+		part.End, part.Epoch, part.Pruned = true, epoch, saved.Pruned()
+		part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
+			Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
+			Whole:    saved.Whole(),
+		})
+		yield(restoreChange(part), nil)
+		for _, c := range after {
+			yield(c, nil)
 		}
 	}
-	for rec := range saved.Records() {
-		if rec.GetSignature() != nil {
-			rec = catalog.WithSignature(rec, nil) // headquarters signs it again when it sends it
-		}
-		p := add(rec)
-		p.Records = append(p.Records, rec)
-	}
-	for _, r := range saved.Rollouts() {
-		p := add(r)
-		p.Rollouts = append(p.Rollouts, r)
-	}
-	at := saved.Position()
-	part.Policies, part.Freeze = saved.Policies(), freezeOf(saved, group)
-	part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
-	part.End, part.Epoch, part.Pruned = true, epoch, saved.Pruned()
-	part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
-		Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
-		Whole:    saved.Whole(),
-	})
-	return append(parts, restoreChange(part))
 }
 
 // freezeOf returns a group's freeze from its own catalog or that of a group below it; nil if there is none.

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"iter"
+	"math"
+	"os"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -11,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
@@ -20,12 +25,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-const (
-	// maxCatalogPart bounds one message of a saved catalog, in bytes.
-	maxCatalogPart = 1 << 20
-	// maxSavedCatalog bounds a saved catalog that is restored, in bytes.
-	maxSavedCatalog = 1 << 30
-)
+// maxCatalogPart bounds one message of a saved catalog, in bytes.
+const maxCatalogPart = 1 << 20
 
 // SaveCatalog implements adminv1.AdminServiceServer. Any member saves what it has, since it may be the last one.
 func (s *Server) SaveCatalog(
@@ -62,7 +63,6 @@ func (w partWriter) Write(b []byte) (int, error) {
 type partReader struct {
 	next func() ([]byte, error)
 	part []byte
-	left int64 // bytes that may still come
 }
 
 func (r *partReader) Read(b []byte) (int, error) {
@@ -70,9 +70,6 @@ func (r *partReader) Read(b []byte) (int, error) {
 		part, err := r.next()
 		if err != nil {
 			return 0, err
-		}
-		if r.left -= int64(len(part)); r.left < 0 {
-			return 0, fmt.Errorf("%w: it has more than %d bytes", catalog.ErrCorrupt, int64(maxSavedCatalog))
 		}
 		r.part = part
 	}
@@ -101,15 +98,22 @@ func (s *Server) RestoreCatalog(
 		to, err := root.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return forward.RelayUp(stream, to, err)
 	}
-	m, err := catalog.Restore(&partReader{left: maxSavedCatalog, next: func() ([]byte, error) {
-		r, err := stream.Recv()
-		return r.GetData(), err
-	}})
+	// The catalog is checked before anything changes, and it would not fit into memory twice.
+	file, err := os.CreateTemp(s.Parts.Config.DataDir, "restore-")
 	if err != nil {
 		return catalogStatus(err)
 	}
-	saved := m.Snapshot()
-	at, err := s.Parts.Node.RestoreCatalog(ctx, actor, saved)
+	defer file.Close()
+	_ = os.Remove(file.Name()) // so that a crash leaves nothing behind
+	upload, records := &partReader{next: func() ([]byte, error) {
+		r, err := stream.Recv()
+		return r.GetData(), err
+	}}, 0
+	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error { records++; return nil })
+	if err != nil {
+		return catalogStatus(err)
+	}
+	at, err := s.Parts.Node.RestoreRecords(ctx, actor, saved, recordsIn(file))
 	if err != nil {
 		s.Parts.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
@@ -117,11 +121,27 @@ func (s *Server) RestoreCatalog(
 	from := saved.Position()
 	s.Parts.Events.Normal("CatalogRestored", "",
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
-			actor, phrase.Count(saved.Len(), "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
+			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),
 			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
-		Revision: at.GetRevision(), Records: uint64(saved.Len())})
+		Revision: at.GetRevision(), Records: uint64(records)})
+}
+
+// recordsIn yields the records of a saved catalog.
+func recordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
+	return func(yield func(*catalogv1.Record, error) bool) {
+		enough := errors.New("enough")
+		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
+			if !yield(rec, nil) {
+				return enough
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, enough) {
+			yield(nil, err)
+		}
+	}
 }
 
 // AcceptEpoch implements adminv1.AdminServiceServer.
