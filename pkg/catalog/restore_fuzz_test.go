@@ -58,7 +58,11 @@ func FuzzRestoreItems(f *testing.F) {
 		f.Add(data[:last])
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
+		_, scanErr := catalog.Scan(trailed(t, data), func(*catalogv1.Record) error { return nil })
 		m, err := catalog.Restore(trailed(t, data))
+		if err != nil && scanErr == nil {
+			t.Fatalf("Scan accepts what Restore refuses: %v", err)
+		}
 		if err != nil {
 			return
 		}
