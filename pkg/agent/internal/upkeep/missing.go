@@ -97,8 +97,8 @@ func (m *Missing) Search(ctx context.Context) {
 // update updates the advice for pending refs whose repositories are missing, and retries those whose
 // repositories exist now.
 func (m *Missing) update(before, now map[string]bool) {
-	pending, _ := m.Refs.AllPending()
-	for _, p := range pending {
+	pending, _ := m.Refs.PendingRefs()
+	for p := range pending {
 		cause := causes.Exact(p.GetTrouble())
 		if cause != causes.CauseNoRepository && cause != causes.CauseNoProject {
 			continue
@@ -119,8 +119,8 @@ func (m *Missing) update(before, now map[string]bool) {
 func (m *Missing) neededRepositories() []string {
 	needed := map[string]bool{registry.MarkerRepository: true, registry.ScratchRepository: true}
 	snap := m.Desired.Catalog()
-	pending, _ := m.Refs.AllPending()
-	for _, p := range pending {
+	pending, _ := m.Refs.PendingRefs()
+	for p := range pending {
 		if rec, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); ok && !catalog.Tombstone(rec) {
 			needed[p.GetRepository()] = true
 		}
