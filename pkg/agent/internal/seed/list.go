@@ -2,6 +2,7 @@ package seed
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"strings"
 
@@ -122,7 +123,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	if _, known := snap.Group(group); !known {
 		return nil, s.unknownGroup(group)
 	}
-	for batch := range slices.Chunk(slices.Collect(snap.Records()), healthBatch) {
+	for batch := range batches(snap) {
 		names := make([]catalog.Ref, len(batch))
 		for i, raw := range batch {
 			names[i] = catalog.RefOf(raw)
@@ -151,6 +152,22 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 		}
 	}
 	return newestFirst(needs), nil
+}
+
+// batches yields the records of a catalog, healthBatch at a time, so that they are not all unpacked at once.
+func batches(snap *catalog.Snapshot) iter.Seq[[]*catalogv1.Record] {
+	return func(yield func([]*catalogv1.Record) bool) {
+		var batch []*catalogv1.Record
+		for rec := range snap.Records() {
+			if batch = append(batch, rec); len(batch) == healthBatch {
+				if !yield(batch) {
+					return
+				}
+				batch = nil
+			}
+		}
+		yield(batch)
+	}
 }
 
 func (s *Service) unknownGroup(group string) error {
