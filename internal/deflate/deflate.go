@@ -10,6 +10,7 @@ import (
 	"compress/flate"
 	"context"
 	"io"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
@@ -28,17 +29,18 @@ const (
 	maxWriters = 4
 )
 
-// writers has the writers that are not in use; nil for one that was not needed yet.
-var writers = make(chan *flate.Writer, maxWriters)
+var (
+	// compressing has an element for each writer in use.
+	compressing = make(chan struct{}, maxWriters)
+	writers     = sync.Pool{New: func() any {
+		w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
+		return w
+	}}
+)
 
 // Register makes the compressor known to gRPC, for the whole process. gRPC does not lock its list, so a program must
 // call it once, before it uses gRPC. Without it, the program neither sends nor accepts compressed messages.
-func Register() {
-	for range maxWriters {
-		writers <- nil
-	}
-	encoding.RegisterCompressor(compressor{})
-}
+func Register() { encoding.RegisterCompressor(compressor{}) }
 
 // Conn returns a connection whose calls are compressed in both directions, if Register was called.
 func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface {
@@ -99,11 +101,9 @@ func (m *message) Close() error {
 }
 
 func pack(data []byte) []byte {
-	w := <-writers
-	if w == nil {
-		w, _ = flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
-	}
-	defer func() { writers <- w }()
+	compressing <- struct{}{}
+	w := writers.Get().(*flate.Writer)
+	defer func() { writers.Put(w); <-compressing }()
 	out := bytes.NewBuffer([]byte{mark})
 	w.Reset(out)
 	_, _ = w.Write(data) // a buffer takes everything
