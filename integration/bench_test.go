@@ -81,13 +81,16 @@ func (s *site) cpu() time.Duration {
 }
 
 // peak returns the maximum resident memory of the process in bytes.
-func (s *site) peak() int64 {
+func (s *site) peak() int64 { return s.memory("VmHWM") }
+
+// memory returns a field of /proc/PID/status in bytes.
+func (s *site) memory(field string) int64 {
 	status, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "status"))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	for _, line := range strings.Split(string(status), "\n") {
-		if kib, ok := strings.CutPrefix(line, "VmHWM:"); ok {
+		if kib, ok := strings.CutPrefix(line, field+":"); ok {
 			n, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(kib, "kB")), 10, 64)
 			if err != nil {
 				s.t.Fatal(err)
@@ -95,7 +98,7 @@ func (s *site) peak() int64 {
 			return n << 10
 		}
 	}
-	s.t.Fatal("no VmHWM")
+	s.t.Fatal("no " + field)
 	return 0
 }
 
