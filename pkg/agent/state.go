@@ -55,6 +55,7 @@ func (a *Agent) openState() (err error) {
 	a.Store.Name = rules.Name
 	a.refs, err = refs.Open(refs.Deps{
 		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.Queue, Report: a.report,
+		Env: a.env,
 	})
 	a.Names = &naming.Names{Rules: rules, InUse: a.refs.InUse}
 	return err

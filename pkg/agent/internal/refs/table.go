@@ -19,6 +19,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/rename"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -53,6 +54,7 @@ type Deps struct {
 	Names   *rename.Map // nil if the registry uses the names of the catalog
 	Queue   Queue
 	Report  work.Nudge // set when the site has something new to report
+	Env     *env.Env   // its clock limits the times of pushes
 }
 
 // Table has one entry for each ref. It is safe for concurrent use.
@@ -102,7 +104,7 @@ type entry struct {
 
 	// These notes may be dropped at any time.
 	seen   *seenRecord
-	pushed *Push
+	pushed *notedPush
 	effort *effort
 	lost   string // see FirstLoss
 }

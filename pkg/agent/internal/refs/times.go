@@ -74,21 +74,45 @@ func (p Push) ActorOf(shows string) string {
 	return p.Actor
 }
 
+// notedPush is a push with the time at which its notification came.
+type notedPush struct {
+	Push
+	noted time.Time // only its monotonic reading is used
+}
+
+// redate corrects the time of an entry's push if the clock was set back since. No push is later than its
+// notification. With a time that is too late, it would hide later pushes and seem newer than later deliveries.
+func (t *Table) redate(e *entry) {
+	p := e.pushed
+	if p == nil {
+		return
+	}
+	came := t.deps.Env.Now().Round(0).Add(-time.Since(p.noted))
+	if p.At.Sub(came) > time.Second { // the two clocks are never read at the same moment
+		e.pushed = &notedPush{Push{At: came, Digest: p.Digest, Actor: p.Actor}, p.noted}
+	}
+}
+
 // NotePush notes a push, unless a later one is known.
 func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	t.note(t.pushed, ref, func(e *entry) {
-		if e.pushed == nil || p.At.After(e.pushed.At) {
-			e.pushed = &p
+		if t.redate(e); e.pushed == nil || p.At.After(e.pushed.At) {
+			e.pushed = &notedPush{p, time.Now()}
 		}
 	})
 }
 
 // LastPush returns the last push of a ref. It is the zero value if none is known.
-func (t *Table) LastPush(ref catalog.Ref) Push {
-	if p := t.get(ref).pushed; p != nil {
-		return *p
+func (t *Table) LastPush(ref catalog.Ref) (last Push) {
+	if t.get(ref).pushed == nil {
+		return Push{}
 	}
-	return Push{}
+	t.edit(ref, func(e *entry) {
+		if t.redate(e); e.pushed != nil {
+			last = e.pushed.Push
+		}
+	})
+	return last
 }
 
 // ForgetPush forgets the push of a digest.

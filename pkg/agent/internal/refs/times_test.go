@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 // TestPushes: the time of a push belongs to its digest. A later push without a notification does not get
@@ -47,6 +49,28 @@ func TestPushes(t *testing.T) {
 			}
 		}
 
+	})
+}
+
+// TestPushes_ClockSetBack: a push from while the clock was ahead is older than all that follows it.
+func TestPushes_ClockSetBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, ahead, pushed := newFixture(t), time.Minute, time.Now()
+		f.deps.Env = &env.Env{Clock: func() time.Time { return time.Now().Add(ahead) }}
+		f.NotePush(v1, Push{Digest: "sha256:a", At: pushed.Add(ahead)})
+		f.NotePush(v2, Push{Digest: "sha256:a", At: pushed.Add(ahead)})
+		ahead = 0
+		time.Sleep(time.Second)
+		f.NotePush(v2, Push{Digest: "sha256:b", At: time.Now()})
+		if p := f.LastPush(v2); p.Digest != "sha256:b" {
+			t.Errorf("after a later push, the last one is %+v", p)
+		}
+		time.Sleep(time.Hour) // the wrong time is in the past by now
+		for _, ahead = range []time.Duration{0, time.Hour} {
+			if p := f.LastPush(v1); !p.At.Equal(pushed) {
+				t.Errorf("with a clock that is %s ahead, the push is %+v, want it at %s", ahead, p, pushed)
+			}
+		}
 	})
 }
 
