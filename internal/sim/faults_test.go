@@ -240,12 +240,15 @@ func (t *site) wipe() (done bool) {
 // forget notes that the site has lost its memory. If it is a whole group and has followed a fallback parent, its own
 // parent may be behind that one, and nothing can tell it so.
 func (t *site) forget() {
-	if t.group.fallback && len(t.group.sites) == 1 {
-		t.s.locked(func() {
-			for _, f := range t.s.refs {
-				f.reached[t] = 0
-			}
-		})
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	for _, f := range t.s.refs {
+		if t.registry != nil {
+			f.stray[t] = t.shows(f)
+		}
+		if t.group.fallback && len(t.group.sites) == 1 {
+			f.reached[t] = 0
+		}
 	}
 }
 

@@ -26,6 +26,8 @@ type ref struct {
 	shown map[*site][]string
 	// lost has the sites at which a fault has removed the tag, until the agent puts it again.
 	lost map[*site]bool
+	// stray has the digest that each site showed when its agent last lost its data.
+	stray map[*site]string
 	// changing is set from the start of a change until it is in the catalog, with revision at the latest.
 	changing bool
 	revision uint64
@@ -44,7 +46,7 @@ func (s *sim) ref(name string) *ref {
 	if s.refs[name] == nil {
 		f := &ref{
 			name: name, values: map[*group][]string{}, reached: map[*site]int{}, shown: map[*site][]string{},
-			lost: map[*site]bool{},
+			lost: map[*site]bool{}, stray: map[*site]string{},
 		}
 		f.repo, f.tag, _ = strings.Cut(name, ":")
 		for _, g := range s.groups {
@@ -94,7 +96,14 @@ func (f *ref) isPin() bool { return strings.HasPrefix(f.tag, pinPrefix) }
 // excused reports whether the site lacks a tag for a good reason: subscribe.keep may leave it out, or it has expired
 // and the site did not have it then. s.mu is held.
 func (t *site) excused(f *ref) bool {
-	return t.shows(f) == "" && (t.group.trims && !f.isPin() || f.expired && (len(f.shown[t]) == 0 || f.lost[t]))
+	return t.shows(f) == "" && (t.group.trims && !f.isPin() || f.expired && (len(f.shown[t]) == 0 || f.lost[t])) ||
+		t.strays(f)
+}
+
+// strays reports whether subscribe.keep may leave a tag as it is, because the agent can't know that it has put it.
+// s.mu is held.
+func (t *site) strays(f *ref) bool {
+	return t.group.trims && !f.isPin() && f.last(t.group) != "" && f.stray[t] != "" && f.stray[t] == t.shows(f)
 }
 
 // image is an image or an index in one repository, with its signatures.

@@ -53,6 +53,7 @@ func release(s *sim, r *rand.Rand) action {
 			source, live := s.ref(stagedProject+name+version), s.ref(stagedProject+name+":live")
 			img := s.newImage(r, source, layerSize(r))
 			s.pushOrPublish(r, source, img)
+			s.allowRecall(img)
 			req.Refs, before[live], after[live] = append(req.Refs, source.name), s.current(live), img.top.Digest
 		}
 		expect := func(digests map[*ref]string, groups ...*group) {

@@ -145,7 +145,12 @@ func (t *site) checkKept() error {
 		if g.keep > 0 {
 			want = min(want, g.keep)
 		}
-		shown := slices.DeleteFunc(slices.Clone(refs), func(f *ref) bool { return t.shows(f) == "" })
+		shown := slices.DeleteFunc(slices.Clone(refs), func(f *ref) bool { return t.shows(f) != f.last(g) })
+		for i := len(shown) - 1; i >= 0 && len(shown) > want; i-- {
+			if t.strays(shown[i]) {
+				shown = slices.Delete(shown, i, i+1)
+			}
+		}
 		if len(shown) != want || refs[0].version > 0 && !slices.Equal(shown, refs[:want]) {
 			errs = append(errs, fmt.Errorf("%s has keep: %d, but shows %v of %d in %s", t.name, g.keep, shown, len(refs), repo))
 		}

@@ -56,6 +56,20 @@ func (g *group) allowImage(img *image) {
 	}
 }
 
+// allowRecall makes room for an image whose priority is about to rise. A site then cancels the requests that its
+// parent has kept waiting, and sends them again. It never sees, and so can't count, the bytes that were under way.
+func (s *sim) allowRecall(img *image) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var size int64
+	for _, content := range img.blobs {
+		size += framed(content)
+	}
+	for _, g := range s.groups[1:] {
+		g.traffic.allowed += min(size, int64(float64(g.rate)*2*g.delay.Seconds())) // one round trip
+	}
+}
+
 // framed returns the size of a blob with the headers of the protocols.
 func framed(content []byte) int64 { return int64(len(content))*102/100 + 512 }
 
