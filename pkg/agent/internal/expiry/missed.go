@@ -19,23 +19,42 @@ const (
 	missedRetry = 10 * time.Minute
 	// missedAgain is the least time between two searches because of the group's own early prunes.
 	missedAgain = 6 * time.Hour
+	// checkedKey is the key in the store of the last checked that left nothing to remove.
+	checkedKey = "tombstones-checked"
 )
 
+// checked says how far this site has looked for missed tombstones.
+type checked struct {
+	Epoch, Scope string // of the catalog's position
+	Seen         uint64 // the catalog had the tombstones of all refs that were deleted before, or a search found them
+	Early        uint64 // the group's last early prune at the last search
+}
+
+// covers reports whether a catalog needs no further search.
+func (k checked) covers(snap *catalog.Snapshot) bool {
+	p := snap.Position()
+	return k.Epoch == p.GetEpoch() && k.Scope == p.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
+}
+
 // applyMissed lets the keeper remove the tags whose tombstones were pruned before this site applied them, until ctx ends.
-// It stores nothing, so it looks after each start.
+// A search reads all stored states, so it stores how far it has looked.
 func (c *Collector) applyMissed(ctx context.Context) {
-	var seen uint64 // the catalog had the tombstones of all refs that were deleted before, or they are in missed
+	var stored checked
+	if err := c.Store.ReadValue(checkedKey, &stored); err != nil {
+		c.warn(ctx, err)
+		stored = checked{}
+	}
 	var missed map[catalog.Ref]*catalogv1.Record
-	var epoch string
 	var searched time.Time
-	early := c.Node.Catalog().PrunedEarly()
+	at := stored
 	for wait := time.Second; work.Sleep(ctx, wait); {
 		snap := c.Node.Catalog()
-		if now := snap.Position().GetEpoch(); now != epoch {
-			epoch, seen, missed = now, 0, nil
+		// A search skips what the group does not subscribe to, so it says nothing about another scope.
+		if p := snap.Position(); p.GetEpoch() != at.Epoch || p.GetScope() != at.Scope {
+			at, missed = checked{Epoch: p.GetEpoch(), Scope: p.GetScope()}, nil
 		}
 		// A member that runs may have failed to apply a tombstone until its group pruned it.
-		if desired.IsComplete(snap) && (seen < snap.Pruned() || early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
+		if desired.IsComplete(snap) && (at.Seen < snap.Pruned() || at.Early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
 			found, err := c.findMissed(ctx, snap)
 			if err != nil {
 				c.warn(ctx, err)
@@ -47,13 +66,20 @@ func (c *Collector) applyMissed(ctx context.Context) {
 				c.Refs.Want(ref, rec.GetRevision())
 				c.Queue.Renew(work.KeyOf(ref))
 			}
-			missed, early, searched = found, snap.PrunedEarly(), time.Now()
+			missed, at.Early, searched = found, snap.PrunedEarly(), time.Now()
 		}
 		if desired.IsComplete(snap) {
-			seen = snap.Position().GetRevision()
+			at.Seen = snap.Position().GetRevision()
 		}
 		missed, wait = c.stillMissed(missed), missedEvery
 		c.Desired.SetMissed(missed)
+		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
+		if len(missed) == 0 && at.covers(snap) && !stored.covers(snap) {
+			err := c.Store.WriteValue(checkedKey, at)
+			if c.warn(ctx, err); err == nil {
+				stored = at
+			}
+		}
 	}
 }
 
