@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"slices"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
@@ -65,7 +66,13 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 		old = append(old, rec.Revision)
 	}
 	if current && snap.NeverLostRecords() {
-		due = max(due, len(old)-limit)
+		beyond := len(old) - limit
+		if l.n.cfg.headquarters() {
+			// A member of headquarters that has missed a tombstone would publish the tag again.
+			applied, _ := slices.BinarySearch(old, l.applied(snap)+1)
+			beyond = min(beyond, applied)
+		}
+		due = max(due, beyond)
 	}
 	if due == 0 {
 		return nil, read
@@ -80,7 +87,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 // passed returns the revision that every group below, and every member's registry, is known to have reached.
 // It is 0 if one of them can't be reached now.
 func (l *leadership) passed(snap *catalog.Snapshot) uint64 {
-	least := snap.Position().GetRevision()
+	least := l.applied(snap)
 	for g := range snap.Groups() {
 		if !grouppath.Below(g.Path, l.n.cfg.Group) {
 			continue
@@ -91,6 +98,13 @@ func (l *leadership) passed(snap *catalog.Snapshot) uint64 {
 		}
 		least = min(least, h.GetPosition().GetRevision())
 	}
+	return least
+}
+
+// applied returns the revision that every member's registry is known to have applied. It is 0 if one of them can't be
+// reached now.
+func (l *leadership) applied(snap *catalog.Snapshot) uint64 {
+	least := snap.Position().GetRevision()
 	for _, s := range l.n.groupSites(snap) {
 		h, live := l.table.Site(s.Site)
 		switch {

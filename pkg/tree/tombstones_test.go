@@ -3,6 +3,7 @@ package tree_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -171,7 +172,12 @@ func TestTombstones_Bounded(t *testing.T) {
 	}
 	confirms(0) // no site can have missed one
 
-	later := time.Now().Add(tree.TombstoneAge + time.Hour) // no registry has reported, so all wait
+	later := time.Now().Add(tree.TombstoneAge + time.Hour)
+	gd.kill()
+	until(t, "all wait for the province alone", func() bool {
+		hq.applied(last)
+		return hq.node.PruneAt(later, 10) == nil && hq.node.PruneAt(later, 3) != nil
+	})
 	prune := hq.node.PruneAt(later, 3)
 	if all := hq.node.PruneAt(later, 10); all != nil || prune.GetThrough() != last-6 || !prune.GetEarly() {
 		t.Fatalf("due are %v within the limit, and %v beyond it", all, prune)
@@ -179,9 +185,50 @@ func TestTombstones_Bounded(t *testing.T) {
 	if _, err := hq.node.Propose(t.Context(), "test", &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}}); err != nil {
 		t.Fatal(err)
 	}
+	gd.start()
+	until(t, "the city reaches headquarters again", func() bool {
+		_, err := sz.node.Tombstones(t.Context(), delivered)
+		return err == nil
+	})
 	confirms(7)
 	altered.Store(true)
 	if _, err := sz.node.Tombstones(t.Context(), delivered); !errors.Is(err, trust.ErrForged) {
 		t.Errorf("an answer that was changed on its way: %v", err)
 	}
+}
+
+// TestTombstones_WaitForHeadquarters: the limit drops no tombstone that a member of headquarters has not applied, since
+// that member would publish the tag again.
+func TestTombstones_WaitForHeadquarters(t *testing.T) {
+	t.Parallel()
+	f := newFabric(t)
+	hq := f.group("hq", []string{"hq-a", "hq-b", "hq-c"})
+	f.start("hq-a", "hq-b", "hq-c")
+	leader := root(t, hq)
+	behind := hq[(slices.Index(hq, leader)+1)%len(hq)]
+	var gone []uint64
+	for i := range 10 {
+		leader.publish("app", fmt.Sprint(i), "x")
+		gone = append(gone, leader.unpublish("app", fmt.Sprint(i)))
+	}
+	later := time.Now().Add(tree.TombstoneAge + time.Hour)
+	until(t, "the prune ends at what the slowest member has applied", func() bool {
+		for _, s := range hq {
+			if s != behind {
+				s.applied(gone[9])
+			}
+		}
+		behind.applied(gone[1])
+		return leader.node.PruneAt(later, 3).GetThrough() == gone[1]
+	})
+	behind.kill()
+	until(t, "nothing is due while it is away", func() bool { return leader.node.PruneAt(later, 3) == nil })
+	if n := leader.node.PrunableAt(later.AddDate(1, 0, 0)); n != gone[9] {
+		t.Errorf("after a year tombstones up to %d would go, want %d", n, gone[9])
+	}
+}
+
+// applied reports that the site's registry has applied a revision.
+func (s *site) applied(revision uint64) {
+	s.node.Report(&treev1.SiteHealth{State: "synced", RegistryOk: true, RegistryType: "oci", Revision: revision}, nil)
 }
