@@ -22,6 +22,9 @@ type Distrust struct {
 
 // setDistrust stores that the registry was lost.
 func (h *History) setDistrust(d Distrust) error {
+	if err := h.Refs.Backdate(d.At); err != nil {
+		return err
+	}
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
 	if err := h.Store.WriteValue(DistrustKey, d); err != nil {
@@ -40,11 +43,16 @@ func (h *History) DistrustNow() Distrust {
 
 // Distrusted reports whether the digest that the registry shows for a ref says nothing, since the registry
 // was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
-// what made the agent check.
+// what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
+// a push nor the intent to put it proves that it was there.
 func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool {
 	d, last := h.DistrustNow(), h.Refs.LastPush(ref)
 	switch {
-	case d.At.IsZero(), last.At.After(d.At), st.Known && ours != "" && last.Digest == ours && last.At.After(st.At):
+	case d.At.IsZero():
+		return false
+	case st.Known && ours == "":
+		return !st.At.After(d.At) || st.Intent != ""
+	case last.At.After(d.At), st.Known && ours != "" && last.Digest == ours && last.At.After(st.At):
 		return false
 	case st.Known:
 		return !st.At.After(d.At)

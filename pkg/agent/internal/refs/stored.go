@@ -175,6 +175,25 @@ func (t *Table) Confirm(ref catalog.Ref, st Stored, at time.Time) error {
 	return t.put(ref, st.RefState)
 }
 
+// Backdate gives a time to the states that are dated in the future, since the clock was ahead when they were stored.
+// Otherwise they would count as seen after a loss of the registry.
+func (t *Table) Backdate(to time.Time) error {
+	var ids []string
+	err := t.Each(func(ref catalog.Ref, st Stored) bool {
+		if st.At.After(time.Now()) {
+			ids = append(ids, ref.String())
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, known bool) (store.RefState, bool) {
+		st.At = to
+		return st, known
+	})
+}
+
 // Forget removes what is stored of a ref. The tag is then compared as if this site saw it for the first time.
 func (t *Table) Forget(ref catalog.Ref) error { return t.deps.Store.DeleteRefState(ref.String()) }
 

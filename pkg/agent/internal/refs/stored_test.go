@@ -2,6 +2,7 @@ package refs
 
 import (
 	"testing"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -28,5 +29,19 @@ func TestHasPlatforms(t *testing.T) {
 		if got := (Stored{RefState: store.RefState{Base: "x", Platforms: tt.got}}).HasPlatforms(rec, selection); got != tt.want {
 			t.Errorf("got %q, wants %v: %t", tt.got, tt.wants, got)
 		}
+	}
+}
+
+// TestBackdate: only a state from the future gets another time.
+func TestBackdate(t *testing.T) {
+	f, now := newFixture(t), time.Now()
+	st := Stored{RefState: store.RefState{Base: "x"}}
+	f.must(f.Confirm(v1, st, now.Add(time.Hour)))
+	f.must(f.Confirm(v2, st, now.Add(-time.Hour)))
+	f.must(f.Backdate(now))
+	ahead, _ := f.Stored(v1)
+	past, _ := f.Stored(v2)
+	if !ahead.At.Equal(now) || ahead.Base != "x" || !past.At.Equal(now.Add(-time.Hour)) {
+		t.Errorf("at %s, the states are %+v and %+v", now, ahead, past)
 	}
 }

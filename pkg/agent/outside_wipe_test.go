@@ -1,0 +1,47 @@
+package agent_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+// A tag that a wipe has taken is no deletion, whatever happens before it is back.
+func TestWipe_IsNoDeletion(t *testing.T) {
+	for name, before := range map[string]func(a *site, digest string){
+		"a push is dated in the future": func(a *site, digest string) {
+			a.host.SetClock(time.Hour)
+			resp, err := a.http.Post("http://"+a.host.Addr(7402)+"/hooks/distribution", "application/json", strings.NewReader(
+				`{"events": [{"action": "push", "target": {"mediaType": "`+registry.MediaTypeOCIManifest+`",
+				"digest": "`+digest+`", "repository": "app/web", "tag": "1"}}]}`))
+			must(a.t, err)
+			must(a.t, resp.Body.Close())
+			a.host.SetClock(0)
+		},
+		"the registry refuses the tag at first": func(a *site, _ string) {
+			a.faulty.AddFault(harbortest.Fault{Times: 1, Status: http.StatusForbidden, Match: func(r *http.Request) bool {
+				time.Sleep(time.Millisecond) // so that the put is later than the loss
+				return r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, "/app/web/manifests/1")
+			}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				sites := start(t, spec{name: "a", group: "hq", fake: true, extra: quickSweeps + "publish: {deletes: propagate}\n"},
+					spec{name: "p", group: "hq/p"})
+				a := sites["a"]
+				digest := a.push("app/web:1", image(100, 1))
+				a.quiet("app/web:1", digest)
+				time.Sleep(15 * time.Second) // the marker is raised
+				before(a, digest)
+				a.faulty.Wipe()
+				a.shows("app/web:1", digest)
+				a.record("app/web:1", "live")
+			})
+		})
+	}
+}
