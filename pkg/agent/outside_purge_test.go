@@ -196,3 +196,21 @@ func TestPurge_ByDigest(t *testing.T) {
 		}
 	})
 }
+
+// A new push ends a purge, also if a slow clock dates it before the purge.
+func TestPurge_EndsWithASlowClock(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", own: true})["hq"]
+		img := image(1000, 1)
+		digest := hq.push("app/web:1", img)
+		hq.quiet("app/web:1", digest)
+		hq.purge("app/web:1")
+		hq.where("app/web:1", "hq", purgeIs(view.PurgeAwaitsGC))
+
+		hq.host.SetClock(-time.Hour)
+		hq.quiet("app/web:1", hq.push("app/web:1", img))
+		hq.quiet("app/web:1", hq.push("app/web:1", image(1000, 1)))
+		time.Sleep(10 * time.Second)
+		hq.intact("app/web", digest)
+	})
+}

@@ -148,7 +148,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *promoted.In
 	a.publisher, err = publish.Open(publish.Deps{
 		Config: a.Config, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
 		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.Queue,
-		Policies: a.faults.Policies, Promotions: promotions,
+		Policies: a.faults.Policies, Promotions: promotions, HasRemoved: a.purger.HasRemoved,
 		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	})
 	return err

@@ -33,7 +33,10 @@ func (p *Publisher) Publish(
 			return nil, err
 		}
 		// Without a notification the time stays unknown. The time of discovery would outrank later pushes.
-		pushed := p.Refs.LastPush(ref).TimeOf(digest)
+		pushed, err := p.pushedAt(ref, digest)
+		if err != nil {
+			return nil, err
+		}
 		ordered, err := p.orderedAt(ctx, ref, digest, pushed)
 		if err != nil {
 			return nil, err

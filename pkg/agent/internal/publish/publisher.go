@@ -68,6 +68,8 @@ type Deps struct {
 	// Policies returns the faults of the current policies.
 	Policies   func() *faults.Policies
 	Promotions *promoted.Index
+	// HasRemoved reports whether this site has carried out the purge of an image.
+	HasRemoved func(repo, digest string) (bool, error)
 
 	Counts *metrics.Counts
 	Events *events.Log

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -25,6 +26,20 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 		}, actor)
 	}
 	return p.Tracer.TracePublish(ctx, spans.Unpublish, ref, rec.GetTraceparent(), actor, propose)
+}
+
+// pushedAt returns when an image was pushed to a ref, or zero. The catalog does not end a purge for a push that is dated
+// before it. If this site has removed the image, the push came later: such a date is then wrong, and is left out.
+func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) {
+	at, snap := p.Refs.LastPush(ref).TimeOf(digest), p.Desired.Catalog()
+	if pin, _ := snap.Get(catalog.PinRef(ref.Repository, digest)); !catalog.Purges(pin, digest) ||
+		!at.Before(pin.GetPublishedAt().AsTime()) {
+		return at, nil
+	}
+	if removed, err := p.HasRemoved(ref.Repository, digest); removed || err != nil {
+		return time.Time{}, err
+	}
+	return at, nil
 }
 
 // Unpinned returns a record that stands for a pin which is not in the catalog. The catalog or this site must know the image:

@@ -43,6 +43,7 @@ type note struct {
 	Manifests []string // each before its children
 	Blobs     []string // after the removal: those that the registry may still have
 	Removed   bool
+	Returned  bool      // it was removed, and the registry has had it again since
 	AskAt     time.Time // when the registry is asked for the blobs
 }
 
@@ -82,6 +83,14 @@ func (i *image) remove(ctx context.Context) (string, error) {
 }
 
 func (i *image) key() string { return noteKeys + i.repo + "@" + i.digest }
+
+// HasRemoved reports whether this site has carried out the purge of an image. If the registry has the image, it has
+// then come after the purge.
+func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
+	i := &image{Purger: p, repo: repo, digest: digest}
+	err := p.Store.ReadValue(i.key(), &i.note)
+	return i.note.Removed || i.note.Returned, err
+}
 
 // isKept reports whether a record has the image now.
 func (i *image) isKept() bool {
@@ -183,7 +192,7 @@ func (i *image) survey(ctx context.Context) error {
 		}
 	}
 	found.include(i.note.Manifests, i.note.Blobs)
-	i.note = note{Manifests: found.manifests, Blobs: found.blobs}
+	i.note = note{Manifests: found.manifests, Blobs: found.blobs, Returned: i.note.Removed || i.note.Returned}
 	return i.Store.WriteValue(i.key(), i.note)
 }
 
