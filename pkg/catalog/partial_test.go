@@ -134,11 +134,24 @@ func (f *follower) restart() {
 
 // check compares the kept records and the purges with those of a full catalog at the same position.
 func (f *follower) check(full *catalog.Snapshot) {
+	// Groups prune at their own times, and a tombstone decides about a purge and about the signatures of its images.
+	pruned := map[string]bool{}
+	for rec := range f.Snapshot().Marked() {
+		if _, ok := full.Get(catalog.RefOf(rec)); !ok && catalog.Tombstone(rec) {
+			pruned[catalog.RefOf(rec).String()] = true
+			for _, d := range append(rec.History, rec.Target.GetDigest()) {
+				pruned[rec.Repository+"@"+d] = true
+			}
+		}
+	}
 	kept := func(snap *catalog.Snapshot) map[string]uint64 {
 		out, set := map[string]uint64{}, snap.KeptUnder(f.partial)
 		for rec := range snap.Records() {
-			if ref := catalog.RefOf(rec); catalog.MatchScope(f.demand, ref.Repository) &&
-				(!catalog.Tombstone(rec) && set.Has(ref) || catalog.IsPurge(rec)) {
+			ref := catalog.RefOf(rec)
+			if pruned[ref.String()] || pruned[ref.Repository+"@"+catalog.SignedDigest(ref.Tag)] {
+				continue
+			}
+			if catalog.MatchScope(f.demand, ref.Repository) && (!catalog.Tombstone(rec) && set.Has(ref) || catalog.IsPurge(rec)) {
 				out[ref.String()] = rec.Revision
 			}
 		}
@@ -157,7 +170,9 @@ func (f *follower) check(full *catalog.Snapshot) {
 
 // lifeChanges draws what the workload of rollouts lacks: many tags, signatures, indexes, expiry and purges.
 func lifeChanges(w *workload, snap *catalog.Snapshot) (changes []*catalogv1.Change) {
-	image := func() string { return fmt.Sprintf("sha256:%016x%048d", w.images-w.IntN(min(w.images, 8)+1), 0) }
+	numbered := func(n int) string { return fmt.Sprintf("sha256:%016x%048d", n, 0) }
+	recent := func() int { return w.images - w.IntN(min(w.images, 8)+1) }
+	image := func() string { return numbered(recent()) }
 	ref := catalog.Ref{Repository: pick(w, "app", "app", "staged", "db"), Tag: fmt.Sprint(pick(w, "v", "v", "dev"), w.IntN(8))}
 	if w.oneIn(3) {
 		ref.Tag = catalog.SignatureTags(image())[w.IntN(2)]
@@ -175,11 +190,13 @@ func lifeChanges(w *workload, snap *catalog.Snapshot) (changes []*catalogv1.Chan
 				Revisions: []uint64{held.GetRevision()}, Unused: catalog.Expired(held)}}})
 	}
 	w.images++
+	n := recent()
 	p := &catalogv1.Publish{Revision: next, Expect: held.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Group: "hq",
-		Origin: "hq-a", Target: &catalogv1.Descriptor{MediaType: "a/b", Size: 1, Digest: image()},
+		Origin: "hq-a", Target: &catalogv1.Descriptor{MediaType: "a/b", Size: 1, Digest: numbered(n)},
 		PushedAt: timestamppb.New(time.Unix(w.clock-pick[int64](w, 0, 0, 0, 900), 0))}
-	if w.oneIn(5) {
-		p.Target.MediaType, p.Children = "application/vnd.oci.image.index.v1+json", pick(w, nil, []string{image()}, []string{image()})
+	if n%5 == 4 { // a digest decides what an index has
+		child := []string{numbered(n - 1 - n%3)}
+		p.Target.MediaType, p.Children = "application/vnd.oci.image.index.v1+json", pick(w, nil, child, child)
 	}
 	return append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p}})
 }
