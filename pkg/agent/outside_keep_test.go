@@ -136,3 +136,27 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 	must(t, errors.Join(a.gone("app/web:1"), b.gone("app/web:5")))
 	hq.treeSays("b", "synced")
 }
+
+// TestKeepAfterSubscribingAgain: tags from before a repository left the subscription count for keep when it returns.
+func TestKeepAfterSubscribingAgain(t *testing.T) { outside(t, testKeepAfterSubscribingAgain) }
+
+func testKeepAfterSubscribingAgain(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"},
+		spec{name: "a", group: "hq/sz", extra: "subscribe: {keep: 1, repositories: [base/*, app/*]}\n"})
+	hq, a := sites["hq-a"], sites["a"]
+	subscribe := func(to string) {
+		a.kill()
+		a.settings = regexp.MustCompile(`\[base/.*\]`).ReplaceAllString(a.settings, to)
+		a.start()
+	}
+	a.shows("base/os:1", hq.push("base/os:1", image(100, 1)))
+	a.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
+	subscribe("[base/*]")
+	a.holds(1)
+	hq.push("app/web:2", image(100, 1))
+	newest := hq.push("app/web:3", image(100, 1))
+	time.Sleep(time.Minute)
+	subscribe("[base/*, app/*]")
+	a.shows("app/web:3", newest)
+	eventually(t, "the old tag is removed", func() error { return a.gone("app/web:1") })
+}

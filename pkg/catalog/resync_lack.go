@@ -41,14 +41,17 @@ func (h RefHashes) has(ref Ref) bool {
 	return i < h.len() && at(i) == hash
 }
 
-// RefHashes returns the refs of all records; nil if they are too many.
-func (s *Snapshot) RefHashes() RefHashes {
+// RefHashes returns the refs of all records, and some more; nil if the records are too many.
+func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 	if 4*s.Len() > MaxRefHashes {
 		return nil
 	}
 	var hashes []uint32
 	for p := range s.records.byRef.Scan {
 		hashes = append(hashes, hashRef(p.ref()))
+	}
+	for _, ref := range more[:min(len(more), MaxRefHashes/4-len(hashes))] {
+		hashes = append(hashes, hashRef(ref))
 	}
 	slices.Sort(hashes)
 	out := RefHashes{}

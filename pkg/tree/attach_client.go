@@ -267,8 +267,8 @@ func (a *attachClient) hello() *treev1.Hello {
 		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(), Rests: true,
 		Holding: snap.Holding(), Partial: n.wantedPartial(snap),
 	}
-	if hello.Partial != nil && mayBeFarBehind(snap) {
-		hello.Refs = snap.RefHashes()
+	if hello.Partial != nil {
+		hello.Refs = n.refsToTell(snap, hello.Demand)
 	}
 	return hello
 }

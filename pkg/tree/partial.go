@@ -34,6 +34,18 @@ func (a *attachClient) awaitLevel() {
 	}
 }
 
+// refsToTell returns the refs that a group with a partial catalog tells its parent, or nil. If it subscribes to a repository
+// again, it needs the records of the tags that it still shows there, to remove those that it no longer keeps.
+func (n *Node) refsToTell(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
+	switch {
+	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
+		return snap.RefHashes(n.cfg.Unlisted(snap, catalog.MaxRefHashes/4)...)
+	case mayBeFarBehind(snap):
+		return snap.RefHashes()
+	}
+	return nil
+}
+
 // mayBeFarBehind reports whether the changes since a group's position may be many, or no longer complete. Then it
 // pays to tell the parent which refs the group has.
 func mayBeFarBehind(snap *catalog.Snapshot) bool {

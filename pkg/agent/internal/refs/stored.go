@@ -60,6 +60,17 @@ func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 	})
 }
 
+// Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record.
+func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref) {
+	_ = t.Each(func(ref catalog.Ref, st Stored) bool { // what can't be read stays in the registry
+		if _, listed := snap.Get(ref); !listed && st.Shows() && !st.IsOld() {
+			list = append(list, ref)
+		}
+		return len(list) < limit
+	})
+	return list
+}
+
 // parseRef splits a key of the store.
 func parseRef(id string) catalog.Ref {
 	repo, tag, _ := strings.Cut(id, ":")
