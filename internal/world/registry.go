@@ -35,7 +35,7 @@ func (h *Host) Registry(cfg harbortest.Config) *Registry {
 	r := &Registry{Host: h, Addr: h.freePort().addr.String()}
 	h.w.mu.Unlock()
 	r.URL = "http://" + r.Addr
-	cfg.HookTransport, cfg.Now = hookTransport{r}, h.Now
+	cfg.HookTransport, cfg.Clock = hookTransport{r}, h
 	r.Harbor = harbortest.New(cfg)
 	r.Start()
 	h.w.t.Cleanup(func() { r.Stop(); r.Close() })

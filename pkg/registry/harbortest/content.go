@@ -80,7 +80,7 @@ func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string
 	r, digest := h.repo(repo), digestOf(content)
 	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content}
 	if tag != "" {
-		r.putTag(tag, digest, h.cfg.Now())
+		r.putTag(tag, digest, h.cfg.now())
 	}
 	h.touch(repo)
 	return digest

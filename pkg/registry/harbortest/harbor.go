@@ -53,8 +53,8 @@ type Config struct {
 	HookTransport http.RoundTripper
 	// CloudEvents selects that format for webhooks.
 	CloudEvents bool
-	// Now returns the time of a push, for webhooks and the API; nil: time.Now.
-	Now func() time.Time
+	// Clock tells the time of a push, for webhooks and the API; nil: the machine's.
+	Clock interface{ Now() time.Time }
 	// Knobs are the initial settings.
 	Knobs Knobs
 }
@@ -183,9 +183,6 @@ func New(cfg Config) *Harbor {
 	}
 	if cfg.Password == "" {
 		cfg.Password = "secret"
-	}
-	if cfg.Now == nil {
-		cfg.Now = time.Now
 	}
 	return &Harbor{
 		cfg: cfg, hooks: newHooks(cfg), done: make(chan struct{}), knobs: cfg.Knobs, password: cfg.Password,
@@ -376,4 +373,11 @@ type grant struct {
 	user    bool
 	actions map[string]string // project, or with Plain repository → actions
 	expires time.Time
+}
+
+func (c Config) now() time.Time {
+	if c.Clock == nil {
+		return time.Now()
+	}
+	return c.Clock.Now()
 }

@@ -74,7 +74,7 @@ func (h *hooks) run() {
 
 func (h *hooks) send(kind, repo, tag, digest string) {
 	for _, next := range h.targets(kind, repo) {
-		body, err := json.Marshal(payload(next.cloud, kind, repo, tag, digest, h.cfg.Now()))
+		body, err := json.Marshal(payload(next.cloud, kind, repo, tag, digest, h.cfg.now()))
 		if err != nil {
 			return
 		}

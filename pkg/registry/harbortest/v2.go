@@ -381,12 +381,12 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 		return
 	}
 	rp.pushed = true
-	rp.manifests[digest] = manifest{mediaType: r.Header.Get("Content-Type"), content: content, pushed: h.cfg.Now()}
+	rp.manifests[digest] = manifest{mediaType: r.Header.Get("Content-Type"), content: content, pushed: h.cfg.now()}
 	if !there || !byDigest && rp.tags[reference] != digest {
 		h.touch(repo)
 	}
 	if !byDigest {
-		rp.putTag(reference, digest, h.cfg.Now())
+		rp.putTag(reference, digest, h.cfg.now())
 		h.writes = append(h.writes, TagWrite{repo + ":" + reference, digest, r.UserAgent()})
 	}
 	k := h.knobs
