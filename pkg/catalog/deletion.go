@@ -94,13 +94,6 @@ func (m *Machine) notedAhead(d *catalogv1.Deletion) bool {
 	return m.level >= 1 && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
-}
-
 // holdDeletions holds all listed deletions except those that will be restored.
 func (m *Machine) holdDeletions() {
 	for _, d := range m.deletions.unheld.Items() {

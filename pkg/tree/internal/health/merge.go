@@ -25,11 +25,6 @@ func splitRef(ref string) (repository, tag string) {
 	return ref[:i], ref[i+1:]
 }
 
-func refOf(id string) catalog.Ref {
-	repository, tag := splitRef(id)
-	return catalog.Ref{Repository: repository, Tag: tag}
-}
-
 // Merge stores an update from a source. It ignores and counts the entries that the source may not report, and
 // those that exceed the limits of one source. An error means that the update is malformed: the caller must
 // drop the source.
