@@ -67,6 +67,10 @@ func (s *Sweeper) Run(ctx context.Context) {
 				next = time.Now().Add(wait)
 			}
 		}
+		until, wasQuick, done := time.Now().Add(wait), s.depth == quick, len(s.left) == 0 && !s.large
+		if done { // this does not wait, so the sweep is over when it is reported
+			s.drain(ctx, until)
+		}
 		s.Checks.Update(func(r *local.RegistryState) {
 			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
 			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
@@ -81,8 +85,10 @@ func (s *Sweeper) Run(ctx context.Context) {
 		} else {
 			failures = 0
 		}
-		until, wasQuick := time.Now().Add(wait), s.depth == quick
-		if s.drain(ctx, until); wasQuick && err == nil { // the rest is asked for from now on
+		if !done {
+			s.drain(ctx, until)
+		}
+		if wasQuick && err == nil { // the rest is asked for from now on
 			next, until = time.Now(), time.Now().Add(sweepAgain)
 		}
 		nudged, alive := s.Stale.Wait(ctx, sweepAgain, time.Until(until))
