@@ -158,9 +158,6 @@ func (s *Sweeper) leave(repo string) {
 // drain sweeps the repositories that were left as the queue drains, and waits until the workers have compared what an
 // urgent sweep has found. It ends early at a time, or if the next sweep must begin.
 func (s *Sweeper) drain(ctx context.Context, until time.Time) {
-	if s.pace == nil {
-		return // the first sweep has failed before it began
-	}
 	tags := s.share.Tags
 	s.draining, s.pace.Rushed, s.depth = true, true, regular
 	defer func() { s.draining, s.share.Tags = false, tags }()

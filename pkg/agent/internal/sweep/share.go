@@ -53,14 +53,11 @@ func (r *share) outgrown() bool { return !r.all && r.Tags > 2*r.most*int(max(r.P
 // has reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
 // turn together unless they are many, since their stored states lie together on the disk.
 func (r *share) has(ref catalog.Ref, tags int) bool {
-	if r.Parts <= 1 || r.outgrown() {
-		return !r.outgrown()
-	}
 	name := ref.Repository
 	if tags > r.most/10 {
 		name = ref.String()
 	}
-	return hashOf(name)/ReferrersEvery%r.Parts == r.Part
+	return !r.outgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)
 }
 
 // end ends a sweep that the registry answered.

@@ -67,10 +67,8 @@ func (s *Sweeper) Run(ctx context.Context) {
 				next = time.Now().Add(wait)
 			}
 		}
-		until, wasQuick, done := time.Now().Add(wait), s.depth == quick, len(s.left) == 0 && !s.large
-		if done { // this does not wait, so the sweep is over when it is reported
-			s.drain(ctx, until)
-		}
+		s.noteCompared() // before the report, so that a small sweep is over when it is reported
+		until, wasQuick, more := time.Now().Add(wait), s.depth == quick, len(s.left) > 0 || s.large
 		s.Checks.Update(func(r *local.RegistryState) {
 			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
 			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
@@ -85,7 +83,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 		} else {
 			failures = 0
 		}
-		if !done {
+		if more {
 			s.drain(ctx, until)
 		}
 		if wasQuick && err == nil { // the rest is asked for from now on
