@@ -72,7 +72,7 @@ func (a *Agent) treeConfig() tree.Config {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}
 	tc.Manifests = source.Manifests{Store: a.Store.Store}
-	tc.Unlisted = func(snap *catalog.Snapshot, limit int) []catalog.Ref { return a.refs.Unlisted(snap, limit) }
+	tc.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
 	tc.OnParent = a.parentChanged
 	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
 	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.env

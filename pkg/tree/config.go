@@ -103,7 +103,7 @@ type Config struct {
 	// Manifests are sent to children together with records. Nil: none are.
 	Manifests ManifestStore
 	// Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record. Nil: none.
-	Unlisted func(snap *catalog.Snapshot, limit int) []catalog.Ref
+	Unlisted func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error)
 	// SnapshotBytes is how much log is applied before a snapshot is taken; more if the last snapshot was
 	// larger.
 	SnapshotBytes int64

@@ -39,7 +39,11 @@ func (a *attachClient) awaitLevel() {
 func (n *Node) refsToTell(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
-		return snap.RefHashes(n.cfg.Unlisted(snap, catalog.MaxRefHashes/4)...)
+		unlisted, err := n.cfg.Unlisted(snap, catalog.MaxRefHashes/4)
+		if err != nil { // old tags must not keep new ones from arriving
+			n.log.Warn("old tags may stay in the repositories that the group subscribes to again", "error", err)
+		}
+		return snap.RefHashes(unlisted...)
 	case mayBeFarBehind(snap):
 		return snap.RefHashes()
 	}

@@ -61,14 +61,14 @@ func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 }
 
 // Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record.
-func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref) {
-	_ = t.Each(func(ref catalog.Ref, st Stored) bool { // what can't be read stays in the registry
+func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref, err error) {
+	err = t.Each(func(ref catalog.Ref, st Stored) bool {
 		if _, listed := snap.Get(ref); !listed && st.Shows() && !st.IsOld() {
 			list = append(list, ref)
 		}
 		return len(list) < limit
 	})
-	return list
+	return list, err
 }
 
 // parseRef splits a key of the store.
