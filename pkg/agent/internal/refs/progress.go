@@ -226,10 +226,11 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 	})
 }
 
-// Retain forgets the progress of the refs that are not in a catalog, after that was replaced.
+// Retain ends the deliveries and forgets the progress of the refs that are not in a catalog, after that was replaced.
 func (t *Table) Retain(snap *catalog.Snapshot) {
 	t.editAll(func(ref catalog.Ref, e *entry) {
 		if _, ok := snap.Get(ref); !ok {
+			e.interrupt()
 			e.pending, e.ahead, e.lacking, e.standby, e.dispute = nil, 0, nil, nil, nil
 		}
 	})

@@ -22,8 +22,8 @@ type running struct {
 	ahead    string // the digest that it fetches ahead of the tag; empty: it moves the tag
 }
 
-// WhileKept calls deliver for a record, with a context that Unkeep, Supersede and Interrupt end. Then it returns
-// causes.ErrChanged. ahead means that the tag does not move.
+// WhileKept calls deliver for a record, with a context that Unkeep, Supersede, Interrupt and Retain end. Then it
+// returns causes.ErrChanged. ahead means that the tag does not move.
 func (t *Table) WhileKept(ctx context.Context, rec *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

@@ -170,6 +170,21 @@ func TestTable_RetainForgetsWhatTheCatalogDropped(t *testing.T) {
 	}
 }
 
+func TestTable_RetainEndsADelivery(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	err := f.WhileKept(t.Context(), f.record(v1), false, func(ctx context.Context) error {
+		if f.Retain(f.catalog.Snapshot()); ctx.Err() != nil {
+			t.Error("a catalog with the ref ended the delivery")
+		}
+		f.Retain(catalog.New().Snapshot())
+		return ctx.Err()
+	})
+	if !errors.Is(err, causes.ErrChanged) {
+		t.Errorf("the error is %v", err)
+	}
+}
+
 // TestTable_NotesAreBounded: many records push out the oldest note of their own kind, and no other.
 func TestTable_NotesAreBounded(t *testing.T) {
 	t.Parallel()
