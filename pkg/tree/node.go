@@ -129,7 +129,7 @@ func New(cfg Config) (*Node, error) {
 	}
 	n.self = n.own.Join(cfg.Group, cfg.Site)
 	n.siteGroups.n = n
-	if n.trust, err = newTrustState(&n.cfg); err != nil {
+	if n.trust, err = newTrustState(&n.cfg, n.log); err != nil {
 		return nil, err
 	}
 	return n, nil

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -69,7 +70,7 @@ type trustState struct {
 	asked  time.Time     // when Config.Trust.Signing was last called
 }
 
-func newTrustState(cfg *Config) (*trustState, error) {
+func newTrustState(cfg *Config, log *slog.Logger) (*trustState, error) {
 	sent, err := lru.New[signedKey, *catalogv1.Signature](maxSignatures)
 	if err != nil {
 		return nil, err
@@ -79,7 +80,7 @@ func newTrustState(cfg *Config) (*trustState, error) {
 		return nil, err
 	}
 	s := &trustState{cfg: cfg, sent: sent, verified: verified}
-	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile))
+	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), log)
 	data, err := os.ReadFile(s.path())
 	if err != nil {
 		return s, nil // the parent tells it again

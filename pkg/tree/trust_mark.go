@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 	"sync"
 
@@ -22,9 +23,11 @@ const (
 // before it is applied. So the file is not synced, and without it the mark is zero.
 type verifiedMark struct {
 	path string
+	log  *slog.Logger
 
 	mu          sync.Mutex
 	now, stored markState
+	failing     bool // the last write has failed
 }
 
 type markState struct {
@@ -35,8 +38,8 @@ type markState struct {
 	failures uint64
 }
 
-func (m *verifiedMark) load(path string) {
-	m.path = path
+func (m *verifiedMark) load(path string, log *slog.Logger) {
+	m.path, m.log = path, log
 	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.now) != nil {
 		m.now = markState{}
 	}
@@ -49,9 +52,14 @@ func (m *verifiedMark) set(to markState) {
 	if to.Basis == m.stored.Basis && m.stored.Revision <= to.Revision && to.Revision < m.stored.Revision+markStep {
 		return
 	}
-	if data, err := json.Marshal(to); err == nil && os.WriteFile(m.path, data, 0o600) == nil {
+	data, _ := json.Marshal(to) // a string and a number
+	err := os.WriteFile(m.path, data, 0o600)
+	if err == nil {
 		m.stored = to
+	} else if !m.failing {
+		m.log.Warn("storing which records are verified failed; a restart verifies them again", "error", err)
 	}
+	m.failing = err != nil
 }
 
 // raise moves the mark, unless it has changed since it was read as from, and reports whether it has not.
