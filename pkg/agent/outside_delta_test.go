@@ -103,8 +103,7 @@ func testDelta(t *testing.T) {
 		t.Errorf("made: %v and %v; rebuilt: %v and %v", sum(deltasMade, hq), sum(deltasMade, gd...), sum(layersRebuilt, gd...),
 			sum(layersRebuilt, sz))
 	}
-	// A delta counts as forwarded if it has arrived before the rebuild claims it.
-	size := sum(`fanout_transfer_link_bytes_total{reason="delta"}`, sz) + sum(`fanout_transfer_link_bytes_total{reason="forwarded"}`, sz)
+	size := sum(`fanout_transfer_link_bytes_total{reason="delta"}`, sz)
 	if saved := sum(`fanout_delivery_saved_bytes_total{how="delta"}`, sz); size == 0 || int(saved+size) != len(appLayer(2)) {
 		t.Errorf("a delta of %v bytes has saved %v", size, saved)
 	}

@@ -38,6 +38,7 @@ type Request struct {
 	Digest          string // of the blob
 	Size            int64  // of the blob, according to its descriptor
 	Delta           Delta  // set if the blob is a delta
+	rebuilds        bool   // this site rebuilds a blob from the delta, and does not only forward it
 }
 
 // Purpose returns the record that needs the blob.

@@ -103,6 +103,9 @@ func newFlight(f *Fetcher, req Request) *flight {
 // handle adds a holder. The caller holds Fetcher.mu.
 func (fl *flight) handle(req Request) *Flight {
 	fl.refs++
+	if req.rebuilds {
+		fl.rebuilds.Store(true)
+	}
 	if req != (Request{}) {
 		fl.counts[req]++
 		if !slices.Contains(fl.reqs, req) {

@@ -83,7 +83,7 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func() error) (
 	_ *store.Reader, err error) {
 	req := r.Request
-	req.Digest, req.Size, req.Delta = digest, size, d
+	req.Digest, req.Size, req.Delta, req.rebuilds = digest, size, d, true
 	before := r.received
 	defer func() {
 		if err != nil && ctx.Err() == nil && r.received == before && !errors.Is(err, ErrLater) {
@@ -95,7 +95,6 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 		return nil, err
 	}
 	defer h.Release()
-	h.fl.rebuilds.Store(true)
 	if err = begun(); err == nil {
 		err = h.Wait(ctx)
 	}
