@@ -27,9 +27,9 @@ const (
 	releaseEvery = 256
 )
 
-// Open is bolt.Open. It also returns ErrTimeout if another process has replaced the file while this one waited for
-// the lock, since a lock on the old file keeps nobody out.
-func Open(path string, options *bolt.Options) (*bolt.DB, error) {
+// Open is bolt.Open and Compact. It also returns ErrTimeout if another process has replaced the file while this one
+// waited for the lock, since a lock on the old file keeps nobody out.
+func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
 	before, _ := os.Stat(path)
 	db, err := bolt.Open(path, 0o600, options)
 	if err != nil {
@@ -37,6 +37,12 @@ func Open(path string, options *bolt.Options) (*bolt.DB, error) {
 	}
 	if now, _ := os.Stat(path); before != nil && !os.SameFile(before, now) {
 		return nil, errors.Join(berrors.ErrTimeout, db.Close())
+	}
+	switch replaced, err := Compact(db, log); {
+	case err != nil:
+		return nil, errors.Join(err, db.Close())
+	case replaced:
+		return Open(path, options, log)
 	}
 	return db, nil
 }

@@ -32,7 +32,7 @@ func must(t *testing.T, err error) {
 func key(i int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(i)) }
 
 func open(t *testing.T, path string) *bolt.DB {
-	db, err := boltfile.Open(path, &bolt.Options{NoSync: true, NoGrowSync: true})
+	db, err := boltfile.Open(path, &bolt.Options{NoSync: true, NoGrowSync: true}, quiet)
 	must(t, err)
 	t.Cleanup(func() { _ = db.Close() })
 	return db
@@ -102,7 +102,7 @@ func TestOpen_Replaced(t *testing.T) {
 			old, err := os.OpenFile(name, flag, mode)
 			_, compactErr := boltfile.Compact(db, quiet)
 			return old, errors.Join(err, compactErr)
-		}})
+		}}, quiet)
 	if !errors.Is(err, berrors.ErrTimeout) {
 		t.Fatal(err)
 	}

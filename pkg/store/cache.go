@@ -122,13 +122,8 @@ func (c *cache) openDB() error {
 	}
 	var db *bolt.DB
 	err := guard(func() (err error) {
-		for again := true; again && err == nil; {
-			db, err = bolt.Open(c.path, 0o600, &bolt.Options{
-				Timeout: lockTimeout, NoSync: true, NoGrowSync: true, FreelistType: bolt.FreelistMapType})
-			if err == nil {
-				again, err = boltfile.Compact(db, c.log)
-			}
-		}
+		db, err = boltfile.Open(c.path, &bolt.Options{
+			Timeout: lockTimeout, NoSync: true, NoGrowSync: true, FreelistType: bolt.FreelistMapType}, c.log)
 		if err != nil {
 			return err
 		}

@@ -172,7 +172,7 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
 	db, err := boltfile.Open(path, &bolt.Options{
-		Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: s.disk.noSync, NoGrowSync: s.disk.noSync})
+		Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: s.disk.noSync, NoGrowSync: s.disk.noSync}, log)
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
@@ -186,12 +186,6 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	}
 	db.MaxBatchDelay = batchDelay
 	s.meta = db
-	switch replaced, err := boltfile.Compact(db, log); {
-	case err != nil:
-		return "", diskErr(fmt.Errorf("compacting %s: %w", path, err))
-	case replaced:
-		return s.openMeta(log)
-	}
 	err = db.Update(func(tx *bolt.Tx) error {
 		for _, b := range [][]byte{bucketState, bucketRefs, bucketValues} {
 			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
