@@ -21,7 +21,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 	records []*catalogv1.Record, reached *catalogv1.Position, ok bool,
 ) {
 	if v.partial == nil {
-		records, reached = v.Fill(f.At.GetRevision(), fits)
+		records, reached = v.fill(f.At.GetRevision(), fits)
 		return records, reached, true
 	}
 	if f.At.GetRevision() == v.snap.position.Revision {
@@ -35,7 +35,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.At, f.Progress, f.current, f.Child.Refs = at, nil, nil, nil
 	if f.Child.Holding != nil {
-		f.Child.Holding = v.Holding(at)
+		f.Child.Holding = v.holding(at)
 	}
 	if f.before = (View{}); v.partial != nil {
 		f.before = v
@@ -45,7 +45,7 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 // Resume reports whether there is a resync that a view can continue.
 func (f *Feed) Resume(v View) bool {
 	if f.Progress != nil {
-		f.current, f.Progress = v.ResumeFor(f.Progress, f.Child), nil
+		f.current, f.Progress = v.resumeFor(f.Progress, f.Child), nil
 	}
 	if f.current != nil && !f.current.Continues(v) {
 		f.current, f.Child.Refs = nil, nil // it has brought more refs
@@ -54,7 +54,7 @@ func (f *Feed) Resume(v View) bool {
 }
 
 // Begin starts a resync.
-func (f *Feed) Begin(v View, id string) { f.current = v.ResyncFor(id, f.At, f.Child) }
+func (f *Feed) Begin(v View, id string) { f.current = v.resyncFor(id, f.At, f.Child) }
 
 // Next returns the ID and the next part of the resync, which must be sent.
 func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPart) {

@@ -178,17 +178,13 @@ func (m *Machine) applyRecords(records []*catalogv1.Record, named func(Ref)) []R
 	var refs []Ref
 	for _, rec := range records {
 		ref := RefOf(rec)
-		if held, ok := m.get(ref); ok && held.Revision >= rec.Revision && !m.outdated(ref) {
-			if named != nil {
-				named(ref)
-			}
-			continue
+		if held, ok := m.get(ref); !ok || held.Revision < rec.Revision || m.outdated(ref) {
+			m.put(proto.CloneOf(rec))
+			refs = append(refs, ref)
 		}
 		if named != nil {
 			named(ref)
 		}
-		m.put(proto.CloneOf(rec))
-		refs = append(refs, ref)
 	}
 	return refs
 }

@@ -137,15 +137,15 @@ func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 	return nil, false
 }
 
-// atRevision returns the record that has a revision.
-func (s *state) atRevision(revision uint64) (*catalogv1.Record, bool) {
+// at returns the record that has a revision, or nil.
+func (s *state) at(revision uint64) *catalogv1.Record {
 	for p := range since(s.records.byRevision, revision-1) {
 		if p.revision() == revision {
-			return s.records.open(p), true
+			return s.records.open(p)
 		}
 		break
 	}
-	return nil, false
+	return nil
 }
 
 // Len returns the number of records, including tombstones.
@@ -158,10 +158,7 @@ func (s *Snapshot) Live() int { return s.records.live }
 func (s *Snapshot) Get(ref Ref) (*catalogv1.Record, bool) { return s.get(ref) }
 
 // At returns the record that has a revision, or nil.
-func (s *Snapshot) At(revision uint64) *catalogv1.Record {
-	rec, _ := s.atRevision(revision)
-	return rec
-}
+func (s *Snapshot) At(revision uint64) *catalogv1.Record { return s.at(revision) }
 
 // Records yields all records ordered by ref, including tombstones. A million take about two seconds.
 func (s *Snapshot) Records() iter.Seq[*catalogv1.Record] {

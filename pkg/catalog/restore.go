@@ -130,7 +130,7 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 		}
 		ref := RefOf(rec)
 		other, twice := refs[rec.Revision]
-		if held, ok := m.atRevision(rec.Revision); ok && !r.Begin && !twice {
+		if held := m.at(rec.Revision); held != nil && !r.Begin && !twice {
 			other, twice = RefOf(held), true
 		}
 		if twice && other != ref {

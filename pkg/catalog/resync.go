@@ -50,11 +50,11 @@ type ResyncPart struct {
 
 // Resync starts a resync of this whole view for a child at a position.
 func (v View) Resync(id string, child *catalogv1.Position) *Resync {
-	return v.ResyncFor(id, child, Child{})
+	return v.resyncFor(id, child, Child{})
 }
 
-// ResyncFor starts a resync of this view that sends a child at a position as little as possible.
-func (v View) ResyncFor(id string, at *catalogv1.Position, c Child) *Resync {
+// resyncFor starts a resync of this view that sends a child at a position as little as possible.
+func (v View) resyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 	r := &Resync{ID: id, at: &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
 		pruned: v.snap.pruned}
 	follows, h := v.snap.relationTo(at) == RelationFollows, c.Holding
@@ -67,8 +67,7 @@ func (v View) ResyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 	case few:
 		r.at, c.Holding = v.Position(), nil
 	case follows:
-		r.at.Revision, r.at.Sum = at.GetRevision(), at.GetSum()
-		fallthrough
+		r.at.Revision, r.at.Sum, c.Holding = at.GetRevision(), at.GetSum(), nil
 	default:
 		c.Holding = nil
 	}
@@ -78,10 +77,10 @@ func (v View) ResyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 }
 
 // Resume returns the resync that a child has received in part; nil if this view can't continue it.
-func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.ResumeFor(p, Child{}) }
+func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.resumeFor(p, Child{}) }
 
-// ResumeFor is Resume for a child that says what it has.
-func (v View) ResumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
+// resumeFor is Resume for a child that says what it has.
+func (v View) resumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
 	r := &Resync{ID: p.GetId(), at: p.GetPosition(), from: p.GetPosition().GetRevision(), since: p.GetSince(),
 		pruned: p.GetPruned()}
 	if r.ID == "" || r.since > r.from || !r.Continues(v) {
@@ -104,7 +103,7 @@ func (r *Resync) Continues(v View) bool {
 // Next returns the next part. fits reports for one record after another whether it fits into the part; the
 // first always does.
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
-	records, at := v.Fill(r.at.GetRevision(), fits)
+	records, at := v.fill(r.at.GetRevision(), fits)
 	r.at, r.pruned = at, v.snap.pruned
 	newest, current := len(records) > 0, at.Revision == v.snap.position.Revision
 	known := r.lack.read(v, r.from)
@@ -152,8 +151,8 @@ func (s *Snapshot) Holding() *catalogv1.Holding {
 	return &catalogv1.Holding{Revision: s.position.Revision, Sum: s.position.Sum, Demand: s.demand, Partial: s.partial}
 }
 
-// Holding returns what a child has that has received this view up to a position.
-func (v View) Holding(at *catalogv1.Position) *catalogv1.Holding {
+// holding returns what a child has that has received this view up to a position.
+func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 	if !v.exact {
 		return &catalogv1.Holding{}
 	}

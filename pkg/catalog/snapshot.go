@@ -121,8 +121,8 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if at, ok := s.sums.Get(sumAt{revision: revision}); ok {
 		return at.sum, true
 	}
-	rec, _ := s.atRevision(revision)
-	return rec.GetSum(), rec.GetSum() != nil
+	sum := s.at(revision).GetSum()
+	return sum, sum != nil
 }
 
 // Foreign reports whether a position is not in this catalog's history, so that its revisions mean other changes.
