@@ -107,30 +107,24 @@ func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*ca
 // restoredSettings returns the changes that follow the end of a restore.
 func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
 	if table := saved.Access(); table != nil {
-		part := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}}
-		if err := l.checkAccessLevel(part); err != nil {
-			return nil, err
-		}
-		parts = append(parts, part)
+		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}})
 		for _, r := range table.GetRevocations() {
 			parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 				SetRevocation: &catalogv1.SetRevocation{Revocation: r}}})
 		}
 	}
 	if budgets := saved.Budgets(); len(budgets) > 0 {
-		part := &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}}
-		if err := l.checkAccessLevel(part); err != nil {
-			return nil, err
-		}
-		parts = append(parts, part)
+		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{
+			SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}})
 	}
 	for _, p := range saved.Plans() {
-		part := &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{
-			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}}
+		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{
+			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}})
+	}
+	for _, part := range parts {
 		if err := l.checkAccessLevel(part); err != nil {
 			return nil, err
 		}
-		parts = append(parts, part)
 	}
 	for _, r := range saved.Archived() {
 		if n.Catalog().Level() < catalog.ArchiveLevel {
