@@ -9,7 +9,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 const (
@@ -17,7 +16,7 @@ const (
 	shedEvery = time.Minute
 	// shedAgain is the time after which a repository is looked at again, if a member still had one of its tags.
 	shedAgain = 30 * time.Minute
-	// shedAtOnce is about the number of records in one question and one change.
+	// shedAtOnce is the most records in one question and one change.
 	shedAtOnce = 5000
 )
 
@@ -50,26 +49,21 @@ func (c *Collector) keepPartial(ctx context.Context) {
 			if waiting[repo] = time.Now().Add(shedAgain); len(needless) == 0 {
 				delete(waiting, repo)
 			}
-			if asked = append(asked, needless...); len(asked) >= shedAtOnce {
-				c.warn(ctx, c.shed(ctx, snap, asked))
-				asked = nil
-			}
+			asked = append(asked, needless...)
 		}
-		c.warn(ctx, c.shed(ctx, snap, asked))
+		for part := range slices.Chunk(asked, shedAtOnce) { // by repository, since the machine reads each that it names
+			c.warn(ctx, c.shed(ctx, seen, part))
+		}
 	}
 }
 
 // shed proposes to drop those of some records that no member has.
-func (c *Collector) shed(ctx context.Context, snap *catalog.Snapshot, revisions []uint64) error {
+func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
-	for part := range slices.Chunk(revisions, 2*shedAtOnce) {
-		change := &catalogv1.Shed{Revisions: c.unused(ctx, snap.Position().GetEpoch(), part, false), Seen: snap.Position().GetRevision()}
-		if len(change.Revisions) == 0 {
-			continue
-		}
-		if _, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: &catalogv1.Change_Shed{Shed: change}}); err != nil {
-			return err
-		}
+	change := &catalogv1.Shed{Revisions: c.unused(ctx, seen.GetEpoch(), revisions, false), Seen: seen.GetRevision()}
+	if len(change.Revisions) == 0 {
+		return nil
 	}
-	return nil
+	_, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: &catalogv1.Change_Shed{Shed: change}})
+	return err
 }

@@ -65,11 +65,11 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	taken := f.Desired.Takeovers()
 	deletions, freezes := deletionWatch{}, freezeWatch{}
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
-	partial := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
+	incomplete := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
 	for first := true; ; first = false {
 		snap := f.Desired.Catalog()
-		if partial && desired.IsComplete(snap) {
-			partial = false
+		if incomplete && desired.IsComplete(snap) {
+			incomplete = false
 			f.Stale.Set()
 		}
 		deletions.update(f, snap)

@@ -3,7 +3,7 @@ package report
 import (
 	"cmp"
 	"crypto/tls"
-	"iter"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -164,13 +164,6 @@ func flag(yes bool) float64 {
 	return 0
 }
 
-func tally[T any](all iter.Seq[T], of func(T) bool) (n float64) {
-	for x := range all {
-		n += flag(of(x))
-	}
-	return n
-}
-
 // own sends the metrics of this agent.
 func (m *Measures) own(ch chan<- prometheus.Metric) {
 	used, limit := m.Spool.Usage()
@@ -221,7 +214,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	gauge(ch, descHasRoot, flag(m.Node.Roster().Root != ""))
 	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
 		snap := m.Node.Catalog()
-		gauge(ch, descConflicts, tally(snap.AllConflicts(), func(*catalogv1.Conflict) bool { return true }))
+		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
 		gauge(ch, descExisting, float64(m.Existing()))
 		gauge(ch, descDeletions, float64(snap.CountDeletions((*catalogv1.Deletion).GetHeld)))
 	}
