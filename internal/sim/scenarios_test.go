@@ -169,3 +169,28 @@ func TestLargeUpdateThroughSmallSpool(t *testing.T) {
 		}
 	})
 }
+
+// TestTagThatComesBackIsNotDeliveredYet: a deletion lets an older tag into subscribe.keep of a city that is cut off.
+// The city has not reported that it lacks the tag. What it has kept all along stays delivered.
+func TestTagThatComesBackIsNotDeliveredYet(t *testing.T) {
+	scenario(t, func(s *sim) {
+		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1, keep: 2})
+		city.trims = true
+		s.start()
+		r, tags := rand.New(rand.NewPCG(1, 1)), []*ref{s.ref("app/web:1"), s.ref("app/web:2"), s.ref("app/web:3")}
+		for _, f := range tags {
+			s.publish(r, f, s.newImage(r, f, 1<<10))
+			s.sleep(2 * time.Second)
+		}
+		s.converge()
+		city.uplink.Cut()
+		s.unpublish(tags[1], tags[1].name)
+		for f, want := range map[*ref]string{tags[0]: "unknown", tags[2]: "delivered"} {
+			where, err := ask(s.hq(), all((*process).Where), &adminv1.WhereRequest{Ref: f.name, Reported: true})
+			s.must(err)
+			if got := where[0].GetSites()[1]; got.GetState() != want {
+				s.fail("explained: %s must be %s: %v", f, want, got)
+			}
+		}
+	})
+}

@@ -4,7 +4,9 @@
 package desired
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -95,14 +97,52 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	return v.keptBelow[group].Has(ref)
 }
 
+// KeptSince reports whether a group that keeps a record now has certainly kept it at an earlier revision, too. A site
+// that has come only so far does not report a tag that it leaves out. Each tag that has moved or gone since may have
+// taken a place before it.
+func (v *View) KeptSince(group string, raw *catalogv1.Record, revision uint64) bool {
+	snap := v.Catalog()
+	keep, rule := v.keepOf(snap, group)
+	if keep == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(raw) || catalog.IsPin(raw) {
+		return true
+	}
+	image, changed := cmp.Or(catalog.SignedDigest(raw.GetTag()), catalog.ShownBy(raw, group)), 0
+	selects := tagfilter.For(rule.GetTags(), raw.GetRepository())
+	var shown []*catalogv1.Record
+	for rec := range snap.Repository(raw.GetRepository()) {
+		gone := catalog.Tombstone(rec) || catalog.Expired(rec)
+		switch {
+		case !catalog.IsRelease(rec.GetTag()) || selects != nil && !selects(rec.GetTag()):
+		case rec.GetRevision() > revision && (gone || len(rec.GetHistory())+len(rec.GetReleases()) > 0):
+			changed++
+		case !gone && catalog.ShownBy(rec, group) != "":
+			shown = append(shown, rec)
+		}
+	}
+	slices.SortFunc(shown, catalog.CompareAge)
+	newer := map[string]bool{}
+	for _, rec := range shown {
+		if rule != nil && catalog.ShownBy(rec, group) != image { // without a rule, tags count instead of images
+			newer[catalog.ShownBy(rec, group)] = true
+		} else if rule != nil && rec.GetRevision() <= revision {
+			return len(newer)+changed < int(keep)
+		}
+	}
+	return changed == 0
+}
+
+// keepOf returns subscribe.keep of a group and its rule, as far as this site knows.
+func (v *View) keepOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
+	if group == v.config.Group {
+		return snap.Keep(), snap.KeepRule()
+	}
+	g, _ := snap.Group(group)
+	return g.GetKeep(), g.GetKeepRule()
+}
+
 // SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
 func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
-	snap := v.Catalog()
-	rule := snap.KeepRule()
-	if group != v.config.Group {
-		g, _ := snap.Group(group)
-		rule = g.GetKeepRule()
-	}
+	_, rule := v.keepOf(v.Catalog(), group)
 	selects := tagfilter.For(rule.GetTags(), ref.Repository)
 	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
 }

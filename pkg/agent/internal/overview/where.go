@@ -188,6 +188,9 @@ func (o *Overview) siteState(
 		s.State = "unknown"
 		s.Reason = "the site leaves more refs as they are than it reports one by one, so it may show another image; " +
 			"fanoutctl why asks the site itself"
+	case received && !o.Desired.KeptSince(h.GetGroup(), raw, h.GetRevision()):
+		s.State = "unknown"
+		s.Reason = "the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out"
 	case !h.GetStarting() && received && (h.GetPendingFrom() == 0 || rec.GetRevision() < h.GetPendingFrom()):
 		s.State, s.Digest = "delivered", want
 		if s.Reason = desired.HeldReason(raw, rec); s.Reason != "" {
