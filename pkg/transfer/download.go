@@ -246,7 +246,7 @@ func (d *download) fetch(ctx context.Context, client transferv1.TransferServiceC
 
 // fetchInTurn waits for a turn, and requests as much of the bytes up to end as that allows.
 func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
+	asking, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	d.fl.updateRank()
 	w := d.wish(r.pos, end-r.pos)
@@ -254,13 +254,26 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 	if r.turn, err = d.fl.f.link.take(ctx, w); err != nil {
 		return err
 	}
-	defer r.turn.end()
+	turn := r.turn
+	defer turn.end()
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
 	if d.enough != nil && d.enough() {
 		return errEnough
 	}
 	r.end = r.pos + r.turn.size
-	err = d.ask(ctx, r)
-	if errors.Is(context.Cause(ctx), errRecalled) && !errors.As(err, new(*localError)) {
+	// What is under way crosses the link even if nobody wants it now. So it is kept for the next flight.
+	defer context.AfterFunc(ctx, func() {
+		if w.paced && context.Cause(ctx) == ErrReleased {
+			turn.abandon()
+		} else {
+			cancel(context.Cause(ctx))
+		}
+	})()
+	defer context.AfterFunc(d.fl.f.ctx, func() { cancel(ErrClosed) })()
+	err = d.ask(asking, r)
+	if errors.Is(context.Cause(asking), errRecalled) && !errors.As(err, new(*localError)) {
 		return nil
 	}
 	return err

@@ -359,7 +359,9 @@ func TestFetch_MemberFollowsCarrier(t *testing.T) {
 	}
 }
 
-func TestFetch_ReleaseCancelsAndKeepsPieces(t *testing.T) {
+func TestFetch_ReleaseCancelsAndKeepsPieces(t *testing.T) { synctest.Test(t, testRelease) }
+
+func testRelease(t *testing.T) {
 	f := newFabric(t)
 	b := newBlob(11, 10<<20)
 	hq := newSite(f, "hq", "hq-a", nil)
@@ -512,7 +514,11 @@ func TestFetch_Refused(t *testing.T) {
 			}
 		}
 	})
-	t.Run("cancelled", func(t *testing.T) {
+}
+
+func TestFetch_CancelledWithoutAnAnswer(t *testing.T) {
+	b := newBlob(13, 1<<20)
+	synctest.Test(t, func(t *testing.T) {
 		f := newFabric(t)
 		f.serve("hq-a", &fake{fetch: func(_ *transferv1.FetchRequest, _ sendFunc, ctx context.Context) error {
 			<-ctx.Done()

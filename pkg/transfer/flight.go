@@ -92,7 +92,7 @@ func (h *Flight) memberMayFollow() bool {
 }
 
 // Release releases the handle. Releasing the last handle cancels a running flight, whose pieces are kept, and
-// allows eviction of complete content.
+// allows eviction of complete content. The flight still receives what is under way from outside the group.
 func (h *Flight) Release() {
 	h.once.Do(func() { h.fl.release(h.req) })
 }

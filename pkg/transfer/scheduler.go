@@ -62,6 +62,7 @@ type turn struct {
 	paid    int64 // bytes that were charged and have not arrived
 	lease   lease // its part of the pacer's window
 	overdue *time.Timer
+	unused  bool // see abandon
 }
 
 // take waits for the turn of a request. Without an error, the caller must end it.
@@ -312,10 +313,20 @@ func (t *turn) loosen() {
 		t.s.loose = map[*turn]bool{}
 	}
 	if t.recall != nil {
-		if t.s.loose[t] = true; t.rank().Priority > t.ranked.Priority { // it rose while the request was under way
+		// The priority may have risen while the request was under way.
+		if t.s.loose[t] = true; t.unused || t.rank().Priority > t.ranked.Priority {
 			t.recall()
 		}
 	}
+}
+
+// abandon recalls a request as soon as its content is not under way.
+func (t *turn) abandon() {
+	t.s.change(func() {
+		if t.unused = true; t.s.loose[t] {
+			t.recall()
+		}
+	})
 }
 
 // end ends the turn. Bytes that have not arrived are not charged.

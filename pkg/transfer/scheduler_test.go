@@ -227,6 +227,26 @@ func TestBudget_RecallsRequests(t *testing.T) {
 	})
 }
 
+// What is under way when the last holder leaves does not cross the link again for the next one.
+func TestRelease_KeepsWhatIsUnderWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChain(t, kbit(1000))
+		b := c.blob(1 << 20)
+		for range 3 {
+			ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
+			_ = c.gd.fetch(ctx, b)
+			cancel()
+		}
+		c.timeOf(c.gd, b)
+		l := c.links["hq-a"]
+		l.change(func() {
+			if l.bytes > 1<<20*102/100 {
+				t.Errorf("the link carried %d bytes", l.bytes)
+			}
+		})
+	})
+}
+
 // Children get equal shares of their parent's budget, however many streams they have.
 func TestBudget_ChildrenShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
