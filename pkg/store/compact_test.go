@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -50,6 +51,29 @@ func TestOpen_Compacts(t *testing.T) {
 	check(err)
 	if s.Incarnation() != incarnation {
 		t.Error("the incarnation has changed")
+	}
+}
+
+// DropManifests continues beyond its first transaction.
+func TestDropManifests_Many(t *testing.T) {
+	s, err := store.Open(store.Config{Dir: t.TempDir(), NoSync: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	var list []store.Manifest
+	for i := range 10_500 {
+		content := fmt.Append(nil, i)
+		list = append(list, store.Manifest{Digest: digests.Of(content, "sha256:"), Content: content})
+	}
+	inUse := func(digest string) bool { return digest[len(digest)-1] == '0' }
+	if err := errors.Join(s.PutManifests(list...), s.DropManifests(inUse)); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range list {
+		if has, err := s.HasManifest(m.Digest); has != inUse(m.Digest) || err != nil {
+			t.Fatalf("the store has %s: %v, %v", m.Digest, has, err)
+		}
 	}
 }
 

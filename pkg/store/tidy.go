@@ -7,6 +7,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
+// dropPart is how many manifests DropManifests examines in one transaction.
+const dropPart = 10_000
+
 // Place is an entry of the index of what the own registry has.
 type Place struct {
 	Repository, Digest string
@@ -43,26 +46,33 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	return places, nil
 }
 
-// DropManifests removes the manifests that are neither in use nor in the index. inUse must not use the store.
-func (s *Store) DropManifests(inUse func(digest string) bool) error {
-	err := s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
-		var unused []key
-		c := tx.Bucket(bucketManifestUse).Cursor()
-		read := s.scanning(tx)
-		for k, _ := c.First(); len(k) == len(key{}); k, _ = c.Next() {
-			read()
-			if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
-				unused = append(unused, key(k))
+// DropManifests removes the manifests that are neither in use nor in the index. inUse must not use the store. It works
+// in parts, since deliveries wait for each transaction.
+func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
+	for from, more := (key{}), true; more && err == nil; {
+		err = s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
+			var unused []key
+			c := tx.Bucket(bucketManifestUse).Cursor()
+			read := s.scanning(tx)
+			k, _ := c.Seek(from[:])
+			for n := 0; len(k) == len(key{}) && n < dropPart; k, _ = c.Next() {
+				read()
+				if n++; !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
+					unused = append(unused, key(k))
+				}
 			}
-		}
-		for _, k := range unused {
-			s.cache.reads.Add(tx, 1)
-			if err := (manifestTx{tx}).remove(k); err != nil {
-				return err
+			if more = len(k) == len(key{}); more {
+				from = key(k)
 			}
-		}
-		return nil
-	})
+			for _, k := range unused {
+				s.cache.reads.Add(tx, 1)
+				if err := (manifestTx{tx}).remove(k); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
 	if err != nil {
 		return fmt.Errorf("dropping manifests: %w", err)
 	}
