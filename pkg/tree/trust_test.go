@@ -84,7 +84,7 @@ func (k *keyFile) read() (*trust.Signer, []byte, error) {
 var roots = []ed25519.PublicKey{key('r').Public().(ed25519.PublicKey)}
 
 // signedFabric has three tiers. Headquarters signs, and the city requires it.
-func signedFabric(t *testing.T, file *keyFile) (hq, gd, sz *site) {
+func signedFabric(t testing.TB, file *keyFile) (hq, gd, sz *site) {
 	f := newFabric(t)
 	hq = f.group("hq", []string{"hq-a"})[0]
 	gd = f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
@@ -250,29 +250,32 @@ func TestTrust_KeyChange(t *testing.T) {
 // TestTrust_VerifiedOnce: after a restart a group verifies only the records that are new.
 func TestTrust_VerifiedOnce(t *testing.T) {
 	t.Parallel()
-	const records = 1500
+	if n := verifiedAfterRestart(t, 1000, 500); n == 0 || n > 1000 {
+		t.Errorf("the city has verified %d of 1501 records after its restart", n)
+	}
+}
+
+// verifiedAfterRestart returns how many signatures a city verifies after a restart and one more push. Before that, it
+// has got many records at once, and then some recent ones.
+func verifiedAfterRestart(t testing.TB, many, recent int) int {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, _, sz := signedFabric(t, file)
-	hq.f.start("hq-a", "gd-a", "sz-a")
+	hq.f.start("hq-a", "gd-a")
 	founded(t, hq)
-	for i := 0; i < records; i += 500 {
-		changes := make([]*catalogv1.Change, 500)
-		for j := range changes {
-			changes[j] = publishChange("app", fmt.Sprint(i+j), "image", 0)
-		}
-		if _, err := hq.node.Propose(t.Context(), "test", changes...); err != nil {
-			t.Fatal(err)
-		}
+	verified := func() {
+		until(t, "the city has verified all", func() bool { return sz.node.VerifiedThrough() == hq.position().GetRevision() })
 	}
-	until(t, "the city has verified all", func() bool { return sz.node.VerifiedThrough() == records })
+	hq.publishTags("old", many)
+	sz.start()
+	verified()
+	hq.publishTags("recent", recent)
+	verified()
 	sz.kill()
 	sz.start()
-	revision := hq.publish("app", "new", "image")
-	until(t, "the city has verified the new record", func() bool { return sz.node.VerifiedThrough() == revision })
-	if n := sz.node.Verified(); n == 0 || n > 1000 {
-		t.Errorf("the city has verified %d of %d records after its restart", n, revision)
-	}
+	hq.publish("app", "new", "image")
+	verified()
+	return sz.node.Verified()
 }
 
 // TestTrust_Withheld: a province that passes on nothing new is noticed.

@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/cputime"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -61,7 +62,7 @@ func TestSelection(t *testing.T) {
 	}
 }
 
-// BenchmarkImages selects the images of the web page, and those of one repository.
+// BenchmarkImages selects the images of the web page, those of one repository, and all for a tree of 330 sites.
 func BenchmarkImages(b *testing.B) {
 	for _, n := range []int{20_000, 200_000} {
 		snap := pushedInOrder(b, n, func(i int) string { return fmt.Sprint("app/", i/100) })
@@ -73,5 +74,15 @@ func BenchmarkImages(b *testing.B) {
 				}
 			})
 		}
+		b.Run(fmt.Sprint("all", n), func(b *testing.B) {
+			s := selection{context.Background(), snap, "**", func(*catalogv1.Record) bool { return true }}
+			for b.Loop() {
+				cputime.Report(b, "list", func() {
+					s.newest(maxCounted / 330)
+					for range s.byName {
+					}
+				})
+			}
+		})
 	}
 }
