@@ -87,23 +87,30 @@ func (p *Parts) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetFreezeRes
 	for _, g := range p.Node.Subtree(f.GetGroup()) {
 		groups = append(groups, g.GetPath())
 	}
-	for rec := range snap.Records() {
-		limit := rec.GetMaxFreeze().AsDuration()
-		if p.Config.Headquarters() { // the next change of the tag has the limit of the policy
-			limit = snap.PolicyFor(rec.GetRepository()).GetMaxFreeze().AsDuration()
-		}
-		if limit <= 0 || limit >= whole || !slices.ContainsFunc(groups, func(group string) bool {
-			return catalog.ShownBy(rec, group) != "" && p.Overview.InScope(group, rec.GetRepository())
-		}) {
+	for repo := range snap.Repositories("**") {
+		ofPolicy := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
+		if p.Config.Headquarters() && (ofPolicy <= 0 || ofPolicy >= whole) {
 			continue
 		}
-		s := byLimit[limit]
-		if s == nil {
-			s = &adminv1.SetFreezeResponse_Shorter{Until: timestamppb.New(f.GetSince().AsTime().Add(limit)),
-				Example: catalog.RefOf(rec).String()}
-			byLimit[limit] = s
+		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !p.Overview.InScope(group, repo) })
+		if len(subscribed) == 0 {
+			continue
 		}
-		s.Refs++
+		for rec := range snap.Repository(repo) {
+			limit := rec.GetMaxFreeze().AsDuration()
+			if p.Config.Headquarters() { // the next change of the tag has the limit of the policy
+				limit = ofPolicy
+			}
+			shows := func(group string) bool { return catalog.ShownBy(rec, group) != "" }
+			if limit <= 0 || limit >= whole || !slices.ContainsFunc(subscribed, shows) {
+				continue
+			}
+			if byLimit[limit] == nil {
+				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{Until: timestamppb.New(f.GetSince().AsTime().Add(limit)),
+					Example: catalog.RefOf(rec).String()}
+			}
+			byLimit[limit].Refs++
+		}
 	}
 	for _, limit := range slices.Sorted(maps.Keys(byLimit)) {
 		out = append(out, byLimit[limit])

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"log/slog"
 	"maps"
 	"slices"
@@ -155,11 +156,7 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 			}
 		}
 	}
-	changed, signed := map[string]bool{}, map[string]bool{} // repositories, since the last time
-	for rec := range snap.Since(s.seen) {
-		changed[rec.GetRepository()] = true
-		signed[rec.GetRepository()] = signed[rec.GetRepository()] || catalog.SignedDigest(rec.GetTag()) != ""
-	}
+	changed, signed := s.changed(snap)
 	if placed = maps.Clone(s.placed); placed == nil {
 		placed = map[promoted.Key]bool{}
 	}
@@ -179,7 +176,7 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 			follow(p, all)
 		}
 	}
-	for rec := range snap.Since(s.seen) {
+	for rec := range s.news(snap, refs) {
 		ref, digest := catalog.RefOf(rec), catalog.SignedDigest(rec.GetTag())
 		for _, p := range refs[ref] {
 			add(s.referrersAt(snap, p), publisher(p))
@@ -195,6 +192,39 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 		}
 	}
 	return todo, placed
+}
+
+// changed returns the repositories that have changed since the last time, and those of them with new signatures. The
+// first time all have changed, and all signatures are looked for anyway.
+func (s *signatures) changed(snap *catalog.Snapshot) (changed, signed map[string]bool) {
+	changed, signed = map[string]bool{}, map[string]bool{}
+	if s.seen == 0 {
+		for repo := range snap.Repositories("**") {
+			changed[repo] = true
+		}
+		return changed, signed
+	}
+	for rec := range snap.Since(s.seen) {
+		changed[rec.GetRepository()] = true
+		signed[rec.GetRepository()] = signed[rec.GetRepository()] || catalog.SignedDigest(rec.GetTag()) != ""
+	}
+	return changed, signed
+}
+
+// news yields the records that have changed since the last time. The first time only those of promotions and those with
+// releases matter. Rollouts would wait for seconds after each election if all were decoded.
+func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]promoted.Promotion) iter.Seq[*catalogv1.Record] {
+	if s.seen > 0 {
+		return snap.Since(s.seen)
+	}
+	return func(yield func(*catalogv1.Record) bool) {
+		for _, ref := range slices.SortedFunc(maps.Keys(refs), catalog.Ref.Compare) {
+			if rec, ok := snap.Get(ref); ok && !yield(rec) {
+				return
+			}
+		}
+		snap.Marked()(yield)
+	}
 }
 
 // tagAt returns the publish of a signature tag in the repository to which its image was promoted; nil if that has it, or

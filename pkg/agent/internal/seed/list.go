@@ -92,26 +92,33 @@ func (s *Service) needsHere() (needs []need, _ error) {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is in shadow mode, and does not change its registry", s.Config.Site)
 	}
 	platforms := []string{strings.Join(s.Config.Subscribe.Platforms, " ")}
-	for raw := range snap.Records() {
-		if s.lacksHere(raw) {
-			needs = append(needs, need{raw: raw, lacking: platforms})
+	for repo := range snap.Repositories("**") {
+		for ref, revision := range snap.Refs(repo) {
+			if s.awaits(ref, revision) {
+				if raw, _ := snap.Get(ref); s.lacksHere(raw) {
+					needs = append(needs, need{raw: raw, lacking: platforms})
+				}
+			}
 		}
 	}
 	return newestFirst(needs), nil
 }
 
-func (s *Service) lacksHere(raw *catalogv1.Record) bool {
-	ref := catalog.RefOf(raw)
+// awaits reports whether this site has still to deliver a record. It needs no decoded record.
+func (s *Service) awaits(ref catalog.Ref, revision uint64) bool {
 	switch s.Refs.Pending(ref).GetState() {
 	case refs.Held, refs.Accepted, refs.Drifted:
 		return false
 	case "":
-		if raw.GetRevision() <= s.Refs.Reached() {
-			return false
-		}
+		return revision > s.Refs.Reached()
 	}
-	return !s.Desired.MayLack(s.Config.Site, raw) && s.Desired.Keeps(ref) && !s.Desired.Shadows(ref.Repository) &&
-		s.Node.CheckRecord(raw) == nil
+	return true
+}
+
+func (s *Service) lacksHere(raw *catalogv1.Record) bool {
+	ref := catalog.RefOf(raw)
+	return s.awaits(ref, raw.GetRevision()) && !s.Desired.MayLack(s.Config.Site, raw) && s.Desired.Keeps(ref) &&
+		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(raw) == nil
 }
 
 // needsBelow returns the records that a site of a group has, or that a site of it or below it lacks, the newest first.
@@ -123,7 +130,11 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	if _, known := snap.Group(group); !known {
 		return nil, s.unknownGroup(group)
 	}
-	for batch := range batches(snap) {
+	groups := s.Node.Subtree(group)
+	subscribed := func(repo string) bool {
+		return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool { return s.InScope(g.GetPath(), repo) })
+	}
+	for batch := range batches(snap, subscribed) {
 		names := make([]catalog.Ref, len(batch))
 		for i, raw := range batch {
 			names[i] = catalog.RefOf(raw)
@@ -154,16 +165,21 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	return newestFirst(needs), nil
 }
 
-// batches yields the records of a catalog, healthBatch at a time, so that they are not all unpacked at once.
-func batches(snap *catalog.Snapshot) iter.Seq[[]*catalogv1.Record] {
+// batches yields the records of some repositories, healthBatch at a time, so that they are not all unpacked at once.
+func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*catalogv1.Record] {
 	return func(yield func([]*catalogv1.Record) bool) {
 		var batch []*catalogv1.Record
-		for rec := range snap.Records() {
-			if batch = append(batch, rec); len(batch) == healthBatch {
-				if !yield(batch) {
-					return
+		for repo := range snap.Repositories("**") {
+			if !wanted(repo) {
+				continue
+			}
+			for rec := range snap.Repository(repo) {
+				if batch = append(batch, rec); len(batch) == healthBatch {
+					if !yield(batch) {
+						return
+					}
+					batch = nil
 				}
-				batch = nil
 			}
 		}
 		yield(batch)
