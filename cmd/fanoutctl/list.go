@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -38,9 +40,14 @@ to list what this agent has, which may be out of date.`,
 				req.Repository = args[0]
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc, err := listImages(ctx, c, req)
+				var trailer metadata.MD
+				doc, err := listImages(ctx, c, req, grpc.Trailer(&trailer))
 				if err != nil {
 					return err
+				}
+				if len(trailer.Get("fanout-partial-catalog")) > 0 {
+					defer fmt.Fprintln(a.stderr, "This group has a partial catalog, because of subscribe.keep or subscribe.tags. "+
+						"To list all images, ask an agent of a group above.")
 				}
 				if a.flags.output == "table" {
 					doc.Sort() // JSON and YAML are sorted by name

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -25,5 +26,16 @@ func TestImages_Project(t *testing.T) {
 		if r.code != 0 || !strings.HasSuffix(r.err, want) || want == "" && r.err != "" {
 			t.Errorf("%s: %+v", repository, r)
 		}
+	}
+}
+
+func TestImages_PartialCatalog(t *testing.T) {
+	t.Parallel()
+	server := onSocket(t, &fake{images: func(_ *adminv1.ImagesRequest, s grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
+		s.SetTrailer(metadata.Pairs("fanout-partial-catalog", "1"))
+		return nil
+	}})
+	if r := runCtl(t, "--server", server, "images", "-o", "json"); r.code != 0 || !strings.Contains(r.err, "partial catalog") {
+		t.Errorf("%+v", r)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/grpc"
+
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/pasted"
@@ -90,9 +92,14 @@ func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Ima
 	return doc.Images
 }
 
-func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) (view.Images, error) {
+func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest, opts ...grpc.CallOption) (view.Images, error) {
+	call := func(
+		ctx context.Context, req *adminv1.ImagesRequest, _ ...grpc.CallOption,
+	) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {
+		return c.Images(ctx, req, opts...)
+	}
 	doc := view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}
-	err := client.Each(ctx, client.Silence, c.Images, req, func(r *adminv1.ImagesResponse) error {
+	err := client.Each(ctx, client.Silence, call, req, func(r *adminv1.ImagesResponse) error {
 		doc.Images = append(doc.Images, view.ImageOf(r))
 		return nil
 	})

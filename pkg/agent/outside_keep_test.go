@@ -100,6 +100,13 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 	push("1", "2", "3", "4")
 	a.holds(2)
 	b.shows("app/web:3", digests["3"])
+	for s, partial := range map[*site]int{hq: 0, a: 1, b: 1} {
+		images, err := s.admin.Images(t.Context(), &adminv1.ImagesRequest{Repository: "none"})
+		must(t, err)
+		if _, err := images.Recv(); !errors.Is(err, io.EOF) || len(images.Trailer().Get("fanout-partial-catalog")) != partial {
+			t.Errorf("the list of %s ends with %v, %v", s.name, err, images.Trailer())
+		}
+	}
 	_, err := a.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "a"})
 	must(t, says(fmt.Sprint(err), "subscribe.keep limits it to the newest 2 images", "ask an agent of hq"))
 	stream, err := hq.admin.Verify(t.Context(), &adminv1.VerifyRequest{Site: "a"})

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -153,6 +154,10 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 	wanted := cmp.Or(req.GetRepository(), "**")
 	if err := pattern.Repositories.Check(wanted); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	if s.Parts.Node.Catalog().Partial() != nil {
+		// An empty list has no message that could say it. This fails only for the web page, which does not use gRPC.
+		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
 	show := func() error {
 		return s.Parts.Overview.Images(stream.Context(), req, s.Parts.Content.ClosureSize, stream.Send)
