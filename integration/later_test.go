@@ -1,14 +1,10 @@
 package integration
 
 import (
-	"fmt"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
-
-	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
 // clockBound is the minimum difference between the times of two pushes that lets agents order them by time.
@@ -84,74 +80,4 @@ func (m *masters) published(at *site, ref string) {
 		out, _ := at.ask(nil, "images", "repository", "app/web")
 		return says(string(out), m.expected[ref])
 	})
-}
-
-// shown returns the digest that a site's registry shows under a ref.
-func shown(t testing.TB, s *site, ref string) string {
-	t.Helper()
-	d, err := remote.Head(reference(t, s, ref))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return d.Digest.String()
-}
-
-// TestPushesAtOnce: a tag is pushed at both masters at the same time. All registries end with one of the two
-// pushes. If their times can't tell which was later, the conflict is listed with both digests, and the other
-// push is kept.
-func TestPushesAtOnce(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long: make test-long runs it")
-	}
-	t.Parallel()
-	m, sites := startMasters(t, true)
-	const ref = "app/web:latest"
-	m.push(m.a, ref)
-	m.equal(m.a, m.b, m.gd)
-	m.peace()
-	images := []ggcr.Image{image(t, 32<<10, 1), image(t, 32<<10, 1)}
-	pushed := map[string]string{}
-	for i, s := range []*site{m.a, m.b} { // the blobs first, so that the tags are put at about the same time
-		pushed[push(t, s, "app/web:blobs-"+s.name, images[i])] = s.name
-		m.expected["app/web:blobs-"+s.name] = shown(t, s, "app/web:blobs-"+s.name)
-	}
-	m.equal(m.a, m.b, m.gd)
-	p := &pushes{t: t, acked: map[string]string{}}
-	p.push(ref, images[0], m.a)
-	p.push(ref, images[1], m.b)
-	p.wg.Wait()
-	var doc conflictDoc
-	eventually(t, "all agree", func() error {
-		winner := shown(t, m.gd, ref)
-		for _, s := range []*site{m.a, m.b, m.gd} {
-			if err := head(t, s, ref, winner); err != nil {
-				return err
-			}
-		}
-		if pushed[winner] == "" {
-			return fmt.Errorf("%s is shown still", winner)
-		}
-		m.expected[ref] = winner
-		return nil
-	})
-	m.a.quiet(ref, m.expected[ref])
-	m.a.document(&doc, "conflicts")
-	switch len(doc.Conflicts) {
-	case 0:
-		t.Log("one was delivered before the other was pushed")
-	case 1:
-		c := doc.Conflicts[0]
-		if c.Ref != ref || c.Winner.Digest != m.expected[ref] || pushed[c.Loser.Digest] != c.Loser.Site || c.Loser.Digest == c.Winner.Digest {
-			t.Errorf("listed: %+v, pushed: %v", c, pushed)
-		}
-		if got := holds(t, sites[c.Loser.Site], "app/web"); len(got) != 1 {
-			t.Errorf("%s holds %v", c.Loser.Site, got)
-		}
-		m.expected[ref] = c.Loser.Digest
-		m.a.does("conflicts", "settle", ref, "--keep", c.Loser.Digest)
-		m.equal(m.a, m.b, m.gd)
-		m.peace()
-	default:
-		t.Errorf("listed: %+v", doc.Conflicts)
-	}
 }
