@@ -67,6 +67,7 @@ var mutants = []mutant{
 		broken:    "	if true {\n",
 		pkg:       "./integration", test: "TestOtherNamesAtASite",
 		says: "the second image is refused: not within",
+		sim:  "TestTwoRepositoriesWithOneName", simSays: "has overwritten",
 	},
 	{
 		guarantee: "content is what its digest says: skip the check",
@@ -93,6 +94,7 @@ var mutants = []mutant{
 		broken:    "false && held.Revision >= rec.Revision && !m.outdated(ref)",
 		pkg:       "./pkg/catalog", test: "TestScenarios",
 		says: "--- FAIL: TestScenarios/follow",
+		sim:  "TestOlderRecordFromAnotherParent", simSays: "monotonic: ",
 	},
 	{
 		guarantee: "bytes cross a link once: let every member fetch",

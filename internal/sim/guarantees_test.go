@@ -147,3 +147,63 @@ func TestUnknownHistory(t *testing.T) {
 		s.must(s.equal())
 	})
 }
+
+// TestTwoRepositoriesWithOneName: registry.names gives a repository the name of another. That one waits until the first
+// is gone.
+func TestTwoRepositoriesWithOneName(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		city := s.addGroup(hq, "city", groupSpec{registries: 1, names: `{match: "app/old/**", as: "app/**"}`}).sites[0]
+		city.registry.OnMove(func(string, string) {})
+		s.start()
+		r, first, second := rand.New(rand.NewPCG(1, 1)), s.ref("app/old/web:v1"), s.ref("app/web:v1")
+		shows := func(f *ref) error { return unless(city.shows(second) == s.current(f), "the city does not show %s", f) }
+		s.publish(r, first, s.newImage(r, first, 1<<10))
+		s.until("the first image has arrived", func() error { return shows(first) })
+
+		s.publish(r, second, s.newImage(r, second, 1<<10))
+		if s.sleep(time.Minute); shows(first) != nil {
+			s.fail("unchanged: %s has overwritten %s", second, first)
+		}
+		s.unpublish(first, first.name)
+		s.until("the second image has the name", func() error { return shows(second) })
+	})
+}
+
+// TestOlderRecordFromAnotherParent: a city can't commit a record from its fallback parent yet. So it tells its province,
+// which is behind, an old position, and gets an older record of the same ref. Then it commits both.
+func TestOlderRecordFromAnotherParent(t *testing.T) {
+	scenario(t, func(s *sim) {
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 2, fallback: true})
+		s.start()
+		r, f, fallback := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest"), city.traffic.links[1]
+		publish := func() { s.publish(r, f, s.newImage(r, f, 1<<10)) }
+		publish()
+		s.converge()
+		defer s.disturb(province)()
+		city.uplink.Cut()
+		fallback.Cut()
+		publish()
+		s.sleep(time.Minute)
+		province.uplink.Cut()
+		publish()
+
+		root := s.root(city)
+		free := city.sites[1-slices.Index(city.sites, root)].host.FillDisk(needsSpace["the raft log"].MatchString)
+		fallback.Heal()
+		s.sleep(5 * time.Second)
+		city.uplink.Heal()
+		s.sleep(20 * time.Second) // until the city has returned to its province
+		fallback.Cut()
+		free()
+		s.sleep(time.Minute)
+		records, err := ask(city, all((*process).Images), &adminv1.ImagesRequest{})
+		s.must(err)
+		if len(records) != 1 || records[0].GetDigest() != s.current(f) {
+			s.fail("monotonic: the city has an older record: %v", records)
+		}
+		province.uplink.Heal()
+		s.converge()
+	})
+}

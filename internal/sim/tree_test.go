@@ -39,11 +39,12 @@ const (
 type groupSpec struct {
 	registries int
 	witness    bool
-	harbor     bool // else plain registries
-	secrets    bool // it subscribes to secret/**, too
-	keep       int  // subscribe.keep
-	fallback   bool // headquarters is its fallback parent
-	deltas     bool // it has "delta: always"
+	harbor     bool   // else plain registries
+	secrets    bool   // it subscribes to secret/**, too
+	keep       int    // subscribe.keep
+	fallback   bool   // headquarters is its fallback parent
+	deltas     bool   // it has "delta: always"
+	names      string // the rules of registry.names, at plain registries; the model does not know them
 	spool      int64
 	rate       int64 // of the link to the parent
 	delay      time.Duration
@@ -215,7 +216,8 @@ func (t *site) config(dataDir string) string {
 		line("registry: {type: harbor, url: %q, username: %q, passwordFile: %s/password}",
 			t.registry.URL, t.registry.Username(), t.s.dir)
 	default:
-		line("registry: {type: oci, url: %q, username: fanout, passwordFile: %s/password}", t.registry.URL, t.s.dir)
+		line("registry: {type: oci, url: %q, username: fanout, passwordFile: %s/password, names: [%s]}",
+			t.registry.URL, t.s.dir, g.names)
 	}
 	if t.s.tls {
 		line("tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: sim.example}",
