@@ -90,8 +90,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a record never goes back: accept an older revision",
 		file:      "pkg/catalog/follow.go",
-		old:       "held.Revision >= rec.Revision && !m.outdated(ref)",
-		broken:    "false && held.Revision >= rec.Revision && !m.outdated(ref)",
+		old:       "held.Revision < rec.Revision || m.outdated(ref)",
+		broken:    "true || held.Revision < rec.Revision || m.outdated(ref)",
 		pkg:       "./pkg/catalog", test: "TestScenarios",
 		says: "--- FAIL: TestScenarios/follow",
 		sim:  "TestOlderRecordFromAnotherParent", simSays: "monotonic: ",
