@@ -5,6 +5,7 @@ import (
 	"io"
 	"log"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,7 +13,9 @@ import (
 	memory "github.com/google/go-containerregistry/pkg/registry"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // The limits of a largeSite, so that a few hundred tags are a large catalog.
@@ -191,5 +194,65 @@ func testBacklog(t *testing.T) {
 	city.start()
 	if city.synced(tags); city.of("HEAD manifests") > 2*fewTags {
 		t.Errorf("the start after the repair asked for %d tags", city.of("HEAD manifests"))
+	}
+}
+
+// TestBacklog_HoldsUpNothingElse: a site that has deferred most records delivers an urgent image and a new push first.
+// Headquarters sees that the push is there, and takes nothing of the backlog for delivered.
+func TestBacklog_HoldsUpNothingElse(t *testing.T) { inWorld(t, testBacklogHoldsUpNothingElse) }
+
+func testBacklogHoldsUpNothingElse(t *testing.T) {
+	const tags, tagsPer = 400, 130 // enough for the site to report an index
+	hq := newLargeSite(t, "hq", nil)
+	hq.fill(t, tags, tagsPer)
+	hq.start()
+	hq.synced(tags)
+	publish := func(repo string) (catalog.Ref, string) {
+		ref, digest := hq.move(repo, "v1", repo)
+		hq.Queue.Add(work.KeyOf(ref))
+		until(t, repo+" is published", func() bool { return hq.published(ref, digest) })
+		return ref, digest
+	}
+	fix, fixed := publish("fix")
+	rec, _ := hq.Node.Catalog().Get(fix)
+	if _, err := hq.Node.Propose(t.Context(), "test", &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
+		Repository: fix.Repository, Tag: fix.Tag, Target: rec.GetTarget(), Expect: rec.GetRevision(), Urgent: true}}}); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(11 * time.Minute) // until the records are no fresh pushes
+
+	city := newLargeSite(t, "hq/city", hq)
+	registry := *city.content.Load()
+	slow := http.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && strings.HasPrefix(r.URL.Path, "/v2/app/") {
+			work.Sleep(t.Context(), 20*time.Second)
+		}
+		registry.ServeHTTP(w, r)
+	}))
+	city.content.Store(&slow)
+	city.Agent = newAgent(t, parseConfig(t, city.config))
+	city.Queue.Backlog = tagsPer
+	run(t, city.Agent)
+	until(t, "the urgent image is there", func() bool {
+		shown, _ := city.registry.Observe(t.Context(), fix)
+		return shown == fixed
+	})
+	where := func(ref catalog.Ref) (state, reason string) {
+		view := hq.Node.Health(ref)
+		rec, _ := hq.Node.Catalog().Get(ref)
+		s := hq.overview.SiteRef(view, overview.FindSite(view, "city"), ref, rec)
+		return s.GetState(), s.GetReason()
+	}
+	fresh, _ := publish("new")
+	until(t, "the push is reported", func() bool { state, _ := where(fresh); return state == "delivered" })
+	if !city.refs.HasDeferred() {
+		t.Fatalf("the backlog went first: %d tags were put; %v", city.of("PUT manifests"), overview.FindSite(hq.Node.Health(), "city"))
+	}
+	for rec := range hq.Node.Catalog().Records() {
+		ref := catalog.RefOf(rec)
+		shown, _ := city.registry.Observe(t.Context(), ref)
+		if state, reason := where(ref); shown == "" && state == "delivered" || strings.Contains(reason, "not received") {
+			t.Fatalf("%s shows %q, and is %s: %s", ref, shown, state, reason)
+		}
 	}
 }

@@ -58,6 +58,7 @@ func (a *Agent) openState() (err error) {
 		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.Queue, Report: a.report,
 		Env: a.env,
 	})
+	a.Queue.InLine = a.refs.InLine
 	a.Names = &naming.Names{Rules: rules, InUse: a.refs.InUse}
 	return err
 }

@@ -68,6 +68,11 @@ type Ledger = health.Ledger
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger { return health.NewLedger(group) }
 
+// Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
+func Processed(site *treev1.SiteHealth, revision uint64) bool {
+	return health.Processed(site, revision)
+}
+
 // ReportLedger is Report for a site that may have very many pending refs.
 func (n *Node) ReportLedger(site *treev1.SiteHealth, pending *Ledger) {
 	n.own.ReportLedger(n.self, n.ownHealth(site), pending)

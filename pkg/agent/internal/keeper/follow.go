@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -157,8 +158,8 @@ func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
 	}
 }
 
-// mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
-// no delivery.
+// mayWait reports whether a record has no priority, is neither a fresh push nor the deletion of a tag that is here,
+// and interrupts no delivery.
 func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 	ref := catalog.RefOf(raw)
 	if catalog.Tombstone(raw) {
@@ -166,7 +167,9 @@ func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 			return false
 		}
 	}
-	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge && f.Refs.Pending(ref) == nil
+	priority, _ := f.Refs.Priority(ref)
+	return priority == transferv1.Priority_PRIORITY_BACKLOG && f.Refs.Pending(ref) == nil &&
+		time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
@@ -205,7 +208,9 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 
 // QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
-	f.Refs.See(raw)
+	if f.Config.Headquarters() { // only there is the order of pushes decided
+		f.Refs.See(raw)
+	}
 	f.Refs.Supersede(raw)
 	if !catalog.Tombstone(raw) {
 		f.Names.Claim(raw.GetRepository())

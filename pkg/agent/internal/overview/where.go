@@ -155,9 +155,9 @@ func (o *Overview) siteState(
 	want := catalog.TagDigest(rec)
 	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), Want: want}
 	pending := view.Pending(h.GetSite(), ref)
-	received := h.GetRevision() >= rec.GetRevision() && rollout.Covered(o.Config.Group, view.Group(h.GetGroup()), h,
-		ref.Repository)
-	if state := pending.GetState(); h.GetRevision() < rec.GetRevision() && (state == "accepted" || state == "drifted") {
+	processed := tree.Processed(h, rec.GetRevision())
+	received := processed && rollout.Covered(o.Config.Group, view.Group(h.GetGroup()), h, ref.Repository)
+	if state := pending.GetState(); !processed && (state == "accepted" || state == "drifted") {
 		pending = nil // it was left as it is for an earlier record, and a new one is delivered all the same
 	}
 	switch {

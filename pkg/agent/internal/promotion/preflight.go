@@ -206,7 +206,7 @@ func (pl *Planner) missingBytes(
 	for _, t := range catalog.Content(rec) {
 		wanted = wanted || t.Descriptor.GetDigest() == it.GetTarget().GetDigest()
 	}
-	if !wanted || !pl.Overview.InScope(h.GetGroup(), c.ref.Repository) || h.GetRevision() < rec.GetRevision() ||
+	if !wanted || !pl.Overview.InScope(h.GetGroup(), c.ref.Repository) || !tree.Processed(h, rec.GetRevision()) ||
 		!rollout.Covered(pl.Config.Group, view.Group(h.GetGroup()), h, c.ref.Repository) {
 		return c.bytes
 	}

@@ -1,12 +1,17 @@
 package refs
 
-import "github.com/fanout-io/fanout/pkg/catalog"
+import (
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
 
 // deferred are the repositories with records that are not looked at yet, because the queue is full.
 type deferred struct {
 	has   map[string]bool
 	order []string
 	below uint64 // the revision before the first of these records
+	last  uint64 // the revision of the last
 }
 
 // Defer notes that a record is neither delivered nor pending, as far as is known. Reached stays below it until
@@ -18,7 +23,7 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	if len(d.order) == 0 {
 		*d = deferred{has: map[string]bool{}, below: revision - 1}
 	}
-	if d.below = min(d.below, revision-1); !d.has[ref.Repository] {
+	if d.below, d.last = min(d.below, revision-1), max(d.last, revision); !d.has[ref.Repository] {
 		d.has[ref.Repository], d.order = true, append(d.order, ref.Repository)
 	}
 }
@@ -47,4 +52,11 @@ func (t *Table) HasDeferred() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.deferred.order) > 0
+}
+
+// Deferred returns which revisions after Reached are delivered or pending all the same; nil: nothing is deferred.
+func (t *Table) Deferred() *treev1.Deferred {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.beyond
 }

@@ -47,6 +47,13 @@ func newLine() *btree.BTreeG[*place] {
 	}, btree.Options{NoLocks: true})
 }
 
+// InLine returns the number of refs in the line.
+func (t *Table) InLine() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.line.Len()
+}
+
 // firstFrom returns the oldest release of a repository in the line. If it has none, that is the one of the next
 // repository, or nil.
 func (t *Table) firstFrom(repo string) (first *place) {

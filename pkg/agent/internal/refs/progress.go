@@ -272,11 +272,13 @@ func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.endReceiving()
+	var beyond *treev1.Deferred
 	if len(t.deferred.order) > 0 {
+		beyond = &treev1.Deferred{Last: t.deferred.last, Followed: revision}
 		revision = min(revision, t.deferred.below)
 	}
-	if revision != t.revision || received != t.received {
-		t.revision, t.received = revision, received
+	if revision != t.revision || received != t.received || !proto.Equal(beyond, t.beyond) {
+		t.revision, t.received, t.beyond = revision, received, beyond
 		t.deps.Report.Set()
 	}
 }

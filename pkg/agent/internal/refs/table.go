@@ -83,6 +83,7 @@ type Table struct {
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
 	received *catalogv1.Scope // see Covers
+	beyond   *treev1.Deferred // see Deferred
 	deferred deferred
 }
 
@@ -186,6 +187,9 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	if e.pending != was.pending || e.push != was.push {
 		t.pending.replace(ref, was.pending, e.pending)
 		t.deps.Report.Set()
+	}
+	if e.effort == nil && was.effort != nil { // most end with their delivery
+		t.effort.Remove(ref)
 	}
 }
 

@@ -131,7 +131,7 @@ func (r *Health) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, received := r.starting(), r.Comparing(), r.Refs.Covers()
+		starting, comparing, received, deferred := r.starting(), r.Comparing(), r.Refs.Covers(), r.Refs.Deferred()
 		pending, revision := r.changes()
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
@@ -143,7 +143,7 @@ func (r *Health) Run(ctx context.Context) {
 			changed = true
 		})
 		health := r.Describe(&r.tally, revision, starting)
-		health.Rate = rate
+		health.Rate, health.Deferred = rate, deferred
 		if health.Received = received; received != nil && health.GetState() == "synced" {
 			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
 				"received all their records yet"

@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -293,7 +294,7 @@ func (o *observer) site(
 		return catalog.ObservedDelivered, ""
 	}
 	unreachable := h.GetState() == "unreachable"
-	received := h.GetRevision() >= rec.GetRevision() && Covered(o.own, group, h, ref.Repository)
+	received := tree.Processed(h, rec.GetRevision()) && Covered(o.own, group, h, ref.Repository)
 	switch {
 	case h.GetCloned():
 		return catalog.ObservedPending, h.GetReason()

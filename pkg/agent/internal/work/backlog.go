@@ -5,13 +5,16 @@ import "time"
 // A key costs memory, and so does its pending ref. So those that may find a million keys at once add them one
 // repository at a time, as the queue drains. Pushes never wait for that.
 
-// defaultBacklog is the default of Queue.Backlog.
-const defaultBacklog = 20_000
+// defaultBacklog is the default of Queue.Backlog: the pushes of a day in a large company, and about 8 MB.
+const defaultBacklog = 5_000
 
 func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.timers) }
 
 // Full reports whether the queue has as many keys as a backlog may add.
 func (q *Queue) Full() bool {
+	if q.InLine() >= q.Backlog {
+		return true
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.lenLocked() >= q.Backlog
@@ -20,6 +23,9 @@ func (q *Queue) Full() bool {
 // Admits reports whether a backlog may add the keys of another repository. Keys that fail must not hold up the rest. So
 // a queue that is full because of them admits one repository a second.
 func (q *Queue) Admits() bool {
+	if q.InLine() >= q.Backlog {
+		return false
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.lenLocked() < q.Backlog {

@@ -69,6 +69,9 @@ const (
 type Queue struct {
 	// Backlog is the number of keys at which the queue is full: see backlog.go.
 	Backlog int
+	// InLine returns the number of refs whose tags are put in order. They leave the queue while they wait for older
+	// ones, and can fill it all the same. It is called without any lock.
+	InLine func() int
 
 	mu       sync.Mutex
 	lines    lines
@@ -97,8 +100,8 @@ type waiting struct {
 // NewQueue returns an empty queue.
 func NewQueue() *Queue {
 	return &Queue{
-		Backlog: defaultBacklog,
-		lines:   newLines(), queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{},
+		Backlog: defaultBacklog, InLine: func() int { return 0 },
+		lines: newLines(), queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{},
 		unranked: map[Key]bool{}, timers: map[Key]*waiting{}, failed: map[Key]int{}, wake: make(chan struct{}, 1),
 	}
 }

@@ -123,13 +123,13 @@ func (t *Table) ownSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 // limitRevision returns the health of a site with a revision that exists. Otherwise the site would count as
 // having everything that is published later.
 func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
-	newest := t.newest.GetRevision()
-	if t.newest == nil || s.isMember() || h.GetRevision() <= newest {
+	newest, claimed := t.newest.GetRevision(), max(h.GetRevision(), h.GetDeferred().GetFollowed())
+	if t.newest == nil || s.isMember() || claimed <= newest {
 		return h
 	}
-	s.noteRevision(h.GetSite(), h.GetRevision(), newest)
+	s.noteRevision(h.GetSite(), claimed, newest)
 	h = proto.CloneOf(h)
-	h.Revision = newest
+	h.Revision, h.Deferred = min(h.GetRevision(), newest), nil
 	return h
 }
 

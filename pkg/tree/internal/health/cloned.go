@@ -45,7 +45,7 @@ func (t *Table) unlessCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 		return h
 	}
 	h = proto.CloneOf(h)
-	h.Cloned, h.Revision, h.Reason, h.Trouble, h.StateSince = true, 0, reason, nil, nil
+	h.Cloned, h.Revision, h.Deferred, h.Reason, h.Trouble, h.StateSince = true, 0, nil, reason, nil, nil
 	if h.State != Unreachable && h.State != Unknown {
 		h.State = "degraded"
 	}

@@ -30,12 +30,23 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	if !ok {
 		return nil
 	}
-	if found := x.find(rec); found != nil || rec.GetRevision() <= x.health.GetRevision() {
+	if found := x.find(rec); found != nil || Processed(x.health, rec.GetRevision()) {
 		return found
+	}
+	reason := "the site has not received the record yet"
+	if rec.GetRevision() <= x.health.GetDeferred().GetFollowed() {
+		reason = "the site works through more refs than it reports, so this one may be delivered; " +
+			"fanoutctl why asks the site itself"
 	}
 	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
 	return &treev1.PendingRef{Site: site, Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
-		State: "waiting", Reason: "the site has not received the record yet", Since: rec.GetPublishedAt()}
+		State: "waiting", Reason: reason, Since: rec.GetPublishedAt()}
+}
+
+// Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
+func Processed(h *treev1.SiteHealth, revision uint64) bool {
+	d := h.GetDeferred()
+	return revision <= h.GetRevision() || revision > d.GetLast() && revision <= d.GetFollowed()
 }
 
 // Read returns the health of all groups and sites in any order, and where the given refs are

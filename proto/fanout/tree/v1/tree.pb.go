@@ -2293,7 +2293,9 @@ type SiteHealth struct {
 	// agent above has left this out.
 	Purges *PurgeReport `protobuf:"bytes,130,opt,name=purges,proto3" json:"purges,omitempty"`
 	// sending means that the site sends content to child groups under a budget for all of them.
-	Sending       bool `protobuf:"varint,140,opt,name=sending,proto3" json:"sending,omitempty"`
+	Sending bool `protobuf:"varint,140,opt,name=sending,proto3" json:"sending,omitempty"`
+	// deferred is set while the site has more records than it works on at a time.
+	Deferred      *Deferred `protobuf:"bytes,141,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2657,6 +2659,68 @@ func (x *SiteHealth) GetSending() bool {
 	return false
 }
 
+func (x *SiteHealth) GetDeferred() *Deferred {
+	if x != nil {
+		return x.Deferred
+	}
+	return nil
+}
+
+// Deferred says how far a site has put off records. The revision of its health stays below the first of them.
+type Deferred struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// last is the highest revision that it has put off.
+	Last uint64 `protobuf:"varint,1,opt,name=last,proto3" json:"last,omitempty"`
+	// followed is the newest revision that it has read. It has processed those after last, up to this one.
+	Followed      uint64 `protobuf:"varint,2,opt,name=followed,proto3" json:"followed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Deferred) Reset() {
+	*x = Deferred{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deferred) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deferred) ProtoMessage() {}
+
+func (x *Deferred) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
+func (*Deferred) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Deferred) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *Deferred) GetFollowed() uint64 {
+	if x != nil {
+		return x.Followed
+	}
+	return 0
+}
+
 // PurgeReport lists the purges that a site knows, by the revisions of their records.
 type PurgeReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2672,7 +2736,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2748,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2761,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -2736,7 +2800,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2812,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2825,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -2797,7 +2861,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2873,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2886,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -2845,7 +2909,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2857,7 +2921,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2870,7 +2934,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -2900,7 +2964,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +2976,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +2989,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -3006,7 +3070,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3018,7 +3082,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3031,7 +3095,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -3209,7 +3273,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3285,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3298,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -3327,7 +3391,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3403,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3416,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3432,7 +3496,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3508,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3521,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3517,7 +3581,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3593,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3606,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3582,7 +3646,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3658,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3671,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -3648,7 +3712,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3660,7 +3724,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3673,7 +3737,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Checksums) GetId() string {
@@ -3715,7 +3779,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3791,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3804,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -3786,7 +3850,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +3862,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +3875,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -3913,7 +3977,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3925,7 +3989,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3938,7 +4002,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -3973,7 +4037,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4049,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4062,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4026,7 +4090,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4102,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4115,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -4091,7 +4155,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4167,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4180,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4154,7 +4218,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4230,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4243,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4295,7 +4359,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4307,7 +4371,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4320,7 +4384,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4429,7 +4493,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4505,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4518,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4480,7 +4544,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4492,7 +4556,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4505,7 +4569,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -4540,7 +4604,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +4616,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +4629,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4592,7 +4656,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4668,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +4681,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -4812,7 +4876,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x0f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x10\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4865,7 +4929,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x10accepted_changed\x18p \x01(\x04R\x0facceptedChanged\x12\x16\n" +
 	"\x06cloned\x18q \x01(\bR\x06cloned\x124\n" +
 	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\x12\x19\n" +
-	"\asending\x18\x8c\x01 \x01(\bR\asending\"l\n" +
+	"\asending\x18\x8c\x01 \x01(\bR\asending\x125\n" +
+	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\":\n" +
+	"\bDeferred\x12\x12\n" +
+	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
+	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\"l\n" +
 	"\vPurgeReport\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04done\x18\x02 \x03(\x04R\x04done\x12-\n" +
@@ -5055,7 +5123,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*GetTombstonesRequest)(nil),  // 0: fanout.tree.v1.GetTombstonesRequest
 	(*GetTombstonesResponse)(nil), // 1: fanout.tree.v1.GetTombstonesResponse
@@ -5083,172 +5151,174 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*HealthUpdate)(nil),          // 23: fanout.tree.v1.HealthUpdate
 	(*GroupHealth)(nil),           // 24: fanout.tree.v1.GroupHealth
 	(*SiteHealth)(nil),            // 25: fanout.tree.v1.SiteHealth
-	(*PurgeReport)(nil),           // 26: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 27: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 28: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 29: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 30: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 31: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 32: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 33: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 34: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 35: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 36: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 37: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 38: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 39: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 40: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 41: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 42: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 43: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 44: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 45: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 46: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 47: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 48: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 49: fanout.tree.v1.RaftReply
-	nil,                           // 50: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 51: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 52: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 53: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 54: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 55: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 56: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 57: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 58: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 59: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 60: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 61: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 62: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 63: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 64: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 65: fanout.catalog.v1.Access
-	(*durationpb.Duration)(nil),   // 66: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 67: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 68: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 69: fanout.catalog.v1.RateOverride
-	(*v1.Member)(nil),             // 70: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 71: fanout.catalog.v1.Change
+	(*Deferred)(nil),              // 26: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 27: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 28: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 29: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 30: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 31: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 32: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 33: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 34: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 35: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 36: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 37: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 38: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 39: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 40: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 41: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 42: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 43: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 44: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 45: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 46: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 47: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 48: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 49: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 50: fanout.tree.v1.RaftReply
+	nil,                           // 51: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 52: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 53: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 54: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 55: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 56: fanout.catalog.v1.Record
+	(*v1.Position)(nil),           // 57: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 58: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 59: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 60: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 61: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 62: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 63: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 65: fanout.catalog.v1.Freeze
+	(*v1.Access)(nil),             // 66: fanout.catalog.v1.Access
+	(*durationpb.Duration)(nil),   // 67: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 68: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 69: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 70: fanout.catalog.v1.RateOverride
+	(*v1.Member)(nil),             // 71: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 72: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	55,  // 0: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	55,  // 1: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	56,  // 0: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	56,  // 1: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
 	8,   // 2: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	11,  // 3: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	12,  // 4: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	23,  // 5: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	56,  // 6: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	57,  // 7: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	50,  // 8: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	58,  // 9: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	59,  // 10: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	60,  // 11: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	56,  // 12: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	57,  // 6: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	58,  // 7: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	51,  // 8: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	59,  // 9: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	60,  // 10: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	61,  // 11: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	57,  // 12: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	14,  // 13: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	15,  // 14: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	18,  // 15: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	19,  // 16: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	16,  // 17: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	56,  // 18: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	61,  // 19: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	57,  // 18: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	62,  // 19: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	16,  // 20: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
 	17,  // 21: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	55,  // 22: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	62,  // 23: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	56,  // 24: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	57,  // 25: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	56,  // 26: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	63,  // 27: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	64,  // 28: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	56,  // 22: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	63,  // 23: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	57,  // 24: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	58,  // 25: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	57,  // 26: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	64,  // 27: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	65,  // 28: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	20,  // 29: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	21,  // 30: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	65,  // 31: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	66,  // 31: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	4,   // 32: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	66,  // 33: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	63,  // 34: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	31,  // 35: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	67,  // 33: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	64,  // 34: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	32,  // 35: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	22,  // 36: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	63,  // 37: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	64,  // 37: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	24,  // 38: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	25,  // 39: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	31,  // 40: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	35,  // 41: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	56,  // 42: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	51,  // 43: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	63,  // 44: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	57,  // 45: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	67,  // 46: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	64,  // 47: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	63,  // 48: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	57,  // 49: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	68,  // 50: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	69,  // 51: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	63,  // 52: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	30,  // 53: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	30,  // 54: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	63,  // 55: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	63,  // 56: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	63,  // 57: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	63,  // 58: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	57,  // 59: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	63,  // 60: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	33,  // 61: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	29,  // 62: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	63,  // 63: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	28,  // 64: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	63,  // 65: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	26,  // 66: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	27,  // 67: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	33,  // 68: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	63,  // 69: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	63,  // 70: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	33,  // 71: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	34,  // 72: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	32,  // 73: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	63,  // 74: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	70,  // 75: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	23,  // 76: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	37,  // 77: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	52,  // 78: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	39,  // 79: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	17,  // 80: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	17,  // 81: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	20,  // 82: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	21,  // 83: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	37,  // 84: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	4,   // 85: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	71,  // 86: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	42,  // 87: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	55,  // 88: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	53,  // 89: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	54,  // 90: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	46,  // 91: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	43,  // 92: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	47,  // 93: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	70,  // 94: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	44,  // 95: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	48,  // 96: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	10,  // 97: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	36,  // 98: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	40,  // 99: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	5,   // 100: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 101: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	43,  // 102: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	2,   // 103: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	0,   // 104: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	13,  // 105: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	38,  // 106: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	41,  // 107: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	6,   // 108: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	9,   // 109: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	44,  // 110: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	3,   // 111: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	1,   // 112: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	105, // [105:113] is the sub-list for method output_type
-	97,  // [97:105] is the sub-list for method input_type
-	97,  // [97:97] is the sub-list for extension type_name
-	97,  // [97:97] is the sub-list for extension extendee
-	0,   // [0:97] is the sub-list for field type_name
+	32,  // 40: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	36,  // 41: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	57,  // 42: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	52,  // 43: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	64,  // 44: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	58,  // 45: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	68,  // 46: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	65,  // 47: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	64,  // 48: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	58,  // 49: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	69,  // 50: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	70,  // 51: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	64,  // 52: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	31,  // 53: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	31,  // 54: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	64,  // 55: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	64,  // 56: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	64,  // 57: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	64,  // 58: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	58,  // 59: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	64,  // 60: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	34,  // 61: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	30,  // 62: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	64,  // 63: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	29,  // 64: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	64,  // 65: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	27,  // 66: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	26,  // 67: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	28,  // 68: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	34,  // 69: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	64,  // 70: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	64,  // 71: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	34,  // 72: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	35,  // 73: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	33,  // 74: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	64,  // 75: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	71,  // 76: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	23,  // 77: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	38,  // 78: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	53,  // 79: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	40,  // 80: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	17,  // 81: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	17,  // 82: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	20,  // 83: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	21,  // 84: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	38,  // 85: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	4,   // 86: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	72,  // 87: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	43,  // 88: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	56,  // 89: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	54,  // 90: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	55,  // 91: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	47,  // 92: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	44,  // 93: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	48,  // 94: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	71,  // 95: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	45,  // 96: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	49,  // 97: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	10,  // 98: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	37,  // 99: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	41,  // 100: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	5,   // 101: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 102: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	44,  // 103: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	2,   // 104: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	0,   // 105: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	13,  // 106: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	39,  // 107: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	42,  // 108: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	6,   // 109: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	9,   // 110: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	45,  // 111: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	3,   // 112: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	1,   // 113: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	106, // [106:114] is the sub-list for method output_type
+	98,  // [98:106] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5274,7 +5344,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[18].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[45].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[46].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5285,7 +5355,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   55,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
