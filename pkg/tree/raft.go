@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	logCacheEntries = 64
+	// logCacheEntries is small, since an entry can have a megabyte. Members that are further behind are served from disk.
+	logCacheEntries = 4
 	snapshotsKept   = 2
 	// inFlight is the number of AppendEntries requests in flight per member. Raft pipelines them from two on,
 	// and then a deposed leader's goroutine may block forever on a response that nothing receives, so that

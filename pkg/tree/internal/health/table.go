@@ -240,9 +240,11 @@ func (t *Table) removeAll(entries map[string]*entry) {
 	}
 }
 
-// prune drops the oldest removals when there are too many.
+// prune drops the oldest removals when there are too many. A reader that has missed them gets everything again, which
+// costs less than more removals than the sites can list.
 func (t *Table) prune() {
-	if t.gone <= maxGone {
+	most := min(maxGone, max(1, len(t.sites))*2*maxOldest)
+	if t.gone <= most {
 		return
 	}
 	var old []*entry
@@ -250,7 +252,7 @@ func (t *Table) prune() {
 		if e.gone {
 			old = append(old, e)
 		}
-		return len(old) < t.gone-maxGone/2
+		return len(old) < t.gone-most/2
 	})
 	for _, e := range old {
 		t.order.Delete(e)
