@@ -28,7 +28,14 @@ import (
 // version is set by the linker, or to the version of the module after "go install".
 var version = tree.Unversioned
 
+// gcPercent is the default of GOGC. Most of the heap is the catalog, which stays and has few pointers. So Go's
+// default of 100 would double it to save little work.
+const gcPercent = 50
+
 func main() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
 	deflate.Register()
 	if info, ok := debug.ReadBuildInfo(); ok {
 		version = versionOf(version, info.Main.Version)
