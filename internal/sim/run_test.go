@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"sync"
@@ -152,6 +153,7 @@ func (s *sim) until(what string, try func() error) {
 	for err := try(); err != nil; err = try() {
 		waited := time.Since(start)
 		if waited > *patience {
+			_ = pprof.Lookup("goroutine").WriteTo(s, 1) // the log takes everything
 			s.fail("convergent: after %s, this is still not so: %s: %v", *patience, what, err)
 		}
 		s.sleep(min(max(waited/4, 50*time.Millisecond), 5*time.Second))
