@@ -159,6 +159,22 @@ func TestRelay_OneAskerAtATime(t *testing.T) {
 	}
 }
 
+// A site that got nothing does not keep others from asking. They would tell it to wait, and so it would wait for itself.
+func TestRelay_FailureKeepsNoLease(t *testing.T) {
+	t.Parallel()
+	f := newFabric(t)
+	newSite(f, "hq", "hq-a", nil)
+	gd, r := newSite(f, "hq/gd", "gd-a", upstream("hq-a")), newBlob(4, 1000).request()
+	for _, site := range []string{"one", "two"} {
+		_, err := gd.fetcher.Relay(t.Context(), &transferv1.FetchRequest{
+			Caller: &transferv1.Caller{Group: "hq/gd/" + site, Site: site}, Digest: r.Digest, Size: r.Size, Purpose: r.Purpose(),
+		})
+		if !errors.Is(err, transfer.ErrNotFound) {
+			t.Errorf("%s is told %v", site, err)
+		}
+	}
+}
+
 // A blob passes through a window if other content in use fills the spool. What an interrupted upload lost is
 // sent again from the first byte.
 func TestPass_CrowdedSpool(t *testing.T) {

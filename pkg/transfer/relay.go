@@ -59,11 +59,14 @@ func (r *relays) take(digest, asker string, passed int64) (*relayLease, error) {
 	return one, nil
 }
 
-func (r *relays) put(one *relayLease) {
+// put ends a range. One that brought nothing does not renew the lease. Its site asks others next, and if those were told
+// to wait for it, it would wait for ever for a blob that is lost.
+func (r *relays) put(one *relayLease, brought bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	one.users--
-	one.last = time.Now()
+	if one.users--; brought {
+		one.last = time.Now()
+	}
 }
 
 // Relay requests a range of a blob from the sources and forwards it to another site. It is for blobs that the
@@ -96,7 +99,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 			all.add(src, err)
 		}
 	}
-	f.relays.put(lease)
+	f.relays.put(lease, false)
 	return nil, all
 }
 
@@ -158,7 +161,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 	}
 	r.close = func() {
 		release()
-		f.relays.put(lease)
+		f.relays.put(lease, true)
 	}
 	return r, nil
 }
