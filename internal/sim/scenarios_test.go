@@ -194,3 +194,24 @@ func TestTagThatComesBackIsNotDeliveredYet(t *testing.T) {
 		}
 	})
 }
+
+// TestOldTagGoesAfterTheParentLostItsData: the parent returns without a repository that only its city subscribes to. The
+// city loses those records for a moment, and needs that of its old tag again to remove the tag.
+func TestOldTagGoesAfterTheParentLostItsData(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		province := s.addGroup(hq, "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 1, secrets: true, keep: 1})
+		city.trims = true
+		s.start()
+		r, old, next := rand.New(rand.NewPCG(1, 1)), s.ref("secret/keys:1"), s.ref("secret/keys:2")
+		s.publish(r, old, s.newImage(r, old, 1<<10))
+		s.converge()
+		city.uplink.Cut()
+		province.sites[0].lose(true, false, 2*time.Second)
+		s.publish(r, next, s.newImage(r, next, 1<<10))
+		s.sleep(10 * time.Second)
+		city.uplink.Heal()
+		s.converge()
+	})
+}

@@ -176,6 +176,9 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 		return false, fmt.Errorf("%w: the epoch changed", errAgain)
 	}
 	v := s.offer.view(snap).For(s.group).Partial(s.partial)
+	if s.partial != nil && s.offer.hasGrown() { // only a hello says which tags the child still shows in the new repositories
+		return false, fmt.Errorf("%w: more of the child's demand is here now", errAgain)
+	}
 	relation := s.relation(v)
 	if (relation == catalog.RelationForeign) != s.foreign {
 		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAgain)

@@ -21,6 +21,7 @@ type offer struct {
 	scope string
 	// announced is the demand that the child was told last.
 	announced *catalogv1.Scope
+	sent      bool // a message with records
 }
 
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
@@ -32,9 +33,14 @@ func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 
 func (o *offer) set(demand *catalogv1.Scope) { o.demand, o.part = demand, nil }
 
+// hasGrown reports whether the last view has repositories that the child was told it does not get.
+func (o *offer) hasGrown() bool {
+	return o.sent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
+}
+
 // announceDemand adds the demand to a message if the child doesn't know it yet.
 func (o *offer) announceDemand(r *treev1.Records) {
-	if !proto.Equal(o.announced, o.part) {
+	if o.sent = true; !proto.Equal(o.announced, o.part) {
 		o.announced, r.Demand = o.part, o.part
 	}
 }
