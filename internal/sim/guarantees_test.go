@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -154,7 +155,12 @@ func TestTwoRepositoriesWithOneName(t *testing.T) {
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
 		city := s.addGroup(hq, "city", groupSpec{registries: 1, names: `{match: "app/old/**", as: "app/**"}`}).sites[0]
-		city.registry.OnMove(func(string, string) {})
+		var moves atomic.Int32
+		city.registry.OnMove(func(name, _ string) {
+			if name == "app/web:v1" {
+				moves.Add(1)
+			}
+		})
 		s.start()
 		r, first, second := rand.New(rand.NewPCG(1, 1)), s.ref("app/old/web:v1"), s.ref("app/web:v1")
 		shows := func(f *ref) error { return unless(city.shows(second) == s.current(f), "the city does not show %s", f) }
@@ -162,7 +168,7 @@ func TestTwoRepositoriesWithOneName(t *testing.T) {
 		s.until("the first image has arrived", func() error { return shows(first) })
 
 		s.publish(r, second, s.newImage(r, second, 1<<10))
-		if s.sleep(time.Minute); shows(first) != nil {
+		if s.sleep(time.Minute); moves.Load() > 1 {
 			s.fail("unchanged: %s has overwritten %s", second, first)
 		}
 		s.unpublish(first, first.name)
