@@ -100,8 +100,7 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 			snap = c.Catalog()
 		}
 		observed(snap)
-		c.observeAll(ctx, snap)
-		if !work.Sleep(ctx, observePause) {
+		if groups := c.observeAll(ctx, snap); !work.Sleep(ctx, pauseFor(groups)) {
 			return
 		}
 		select {
@@ -122,9 +121,15 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 	}
 }
 
-// observeAll observes all rollouts that need it. The catalog must be read before the health of the sites: otherwise
-// an old report could be taken for an answer to a newer record.
-func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) {
+// pauseFor returns the time between two observations of some groups. Each step of a wave sends its records to all sites,
+// so a large tree gets the time to answer together. Otherwise each few answers would lead to another step.
+func pauseFor(groups int) time.Duration {
+	return min(observeEvery, observePause*time.Duration(1+groups/50))
+}
+
+// observeAll observes all rollouts that need it, and returns the number of groups that it looked at. The catalog must be
+// read before the health of the sites: otherwise an old report could be taken for an answer to a newer record.
+func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
 	now := time.Now()
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
@@ -154,16 +159,17 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) {
 	c.failures.keep(active)
 	c.exceptions.keep(active)
 	if len(todo) == 0 {
-		return
+		return 0
 	}
 	o := NewObserver(c.Group, now, snap, c.Health(refs...), c.failures)
 	o.signatures, o.late = signed, late
 	for _, r := range slices.Backward(todo) { // a group that joined gets a hotfix before the release that it corrects
 		if ctx.Err() != nil {
-			return
+			break
 		}
 		c.observe(ctx, o, r)
 	}
+	return len(o.groups)
 }
 
 // isActive reports whether a rollout must be observed: while it runs, until its result is final, and until all its
