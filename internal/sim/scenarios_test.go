@@ -215,3 +215,27 @@ func TestOldTagGoesAfterTheParentLostItsData(t *testing.T) {
 		s.converge()
 	})
 }
+
+// TestProvinceBehindItsCity: a city has followed its fallback parent, and returns to a province that is still cut off. The
+// city reports nothing pending, but that is about newer records than those of the province.
+func TestProvinceBehindItsCity(t *testing.T) {
+	scenario(t, func(s *sim) {
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 1, fallback: true}).sites[0]
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1")
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		province.sites[0].crash(false)
+		s.unpublish(f, f.name)
+		s.until("the city has deleted the tag", func() error { return unless(city.shows(f) == "", "it has not") })
+		province.uplink.Cut()
+		province.sites[0].boot()
+		s.sleep(time.Minute)
+		where, err := ask(province, all((*process).Where), &adminv1.WhereRequest{Ref: f.name, Reported: true})
+		s.must(err)
+		if got := where[0].GetSites()[1]; got.GetState() != "unknown" {
+			s.fail("explained: the province can't know this: %v", got)
+		}
+	})
+}

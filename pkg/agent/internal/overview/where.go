@@ -188,6 +188,8 @@ func (o *Overview) siteState(
 		s.State = "unknown"
 		s.Reason = "the site leaves more refs as they are than it reports one by one, so it may show another image; " +
 			"fanoutctl why asks the site itself"
+	case !o.Config.Headquarters() && h.GetGroup() != o.Config.Group && h.GetRevision() > o.Node.Catalog().Reached().GetRevision():
+		s.State, s.Reason = "unknown", "the site has newer records than this group; run fanoutctl where at headquarters"
 	case received && !o.Desired.KeptSince(h.GetGroup(), raw, h.GetRevision()):
 		s.State = "unknown"
 		s.Reason = "the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out"
