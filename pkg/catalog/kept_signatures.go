@@ -38,6 +38,16 @@ func splitSignatures(records []*catalogv1.Record) (signatures, images []*catalog
 	return signatures, images
 }
 
+// bySubject returns signatures by the digest that they sign.
+func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
+	signed := map[string][]*catalogv1.Record{}
+	for _, rec := range signatures {
+		digest := shortDigest(SignedDigest(rec.Tag))
+		signed[digest] = append(signed[digest], rec)
+	}
+	return signed
+}
+
 // dropSignatures adds to out the signatures in a repository, up to a revision, whose images are not kept. out has the
 // other tags that are not kept.
 func dropSignatures(records []*catalogv1.Record, through uint64, out map[string]bool) {
@@ -46,10 +56,8 @@ func dropSignatures(records []*catalogv1.Record, through uint64, out map[string]
 		return
 	}
 	l := newLineage(images, out)
-	signed := map[string][]*catalogv1.Record{} // by the digest that they sign
+	signed := bySubject(signatures)
 	for _, rec := range signatures {
-		digest := shortDigest(SignedDigest(rec.Tag))
-		signed[digest] = append(signed[digest], rec)
 		for _, c := range Content(rec) {
 			l.tagged[shortDigest(c.Descriptor.GetDigest())] = true
 		}

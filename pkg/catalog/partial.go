@@ -115,9 +115,9 @@ func (s *Snapshot) needed(p *catalogv1.Partial, records []*catalogv1.Record) (li
 	return list
 }
 
-// deciding returns a function that reports whether a record decides about signatures or purges. A signature from the
-// last day of its repository may be an early one. So that day's signatures stay, with all that is known of their
-// images, and so does the last push, which says when the day ends.
+// deciding returns a function that reports whether a record decides about signatures or purges. The last signatures of
+// a repository may be early ones. So they stay, with all that is known of their images, and so does the last push.
+// Together they say which signatures are the last.
 func deciding(records []*catalogv1.Record, out map[string]bool) func(*catalogv1.Record) bool {
 	signatures, images := splitSignatures(records)
 	var last *catalogv1.Record
@@ -147,8 +147,9 @@ func deciding(records []*catalogv1.Record, out map[string]bool) func(*catalogv1.
 	if len(signatures) > 0 {
 		l = newLineage(images, out)
 	}
+	passed := l.passed(bySubject(signatures))
 	for _, rec := range signatures {
-		if l.opaque || !pushedAt(rec).Before(l.latest.Add(-earlyTime)) {
+		if l.opaque || !pushedAt(rec).Before(passed) {
 			open[shortDigest(SignedDigest(rec.Tag))] = true
 		}
 	}

@@ -257,6 +257,8 @@ func followAtRandom(t *testing.T, w *workload) {
 	}
 }
 
+func imageOf(revision uint64) string { return fmt.Sprintf("sha256:%016x%048d", revision, 0) }
+
 // pushAll pushes some tags to each of some repositories, of which a tenth is named db/….
 func pushAll(hq *catalog.Machine, repositories int, tags ...string) {
 	for _, tag := range tags {
@@ -265,7 +267,7 @@ func pushAll(hq *catalog.Machine, repositories int, tags ...string) {
 			revision := hq.Snapshot().Position().Revision + 1 + i
 			cmd.Changes = append(cmd.Changes, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
 				Revision: revision, Repository: fmt.Sprintf("%s/r%d", map[bool]string{true: "db", false: "app"}[i%10 == 0], i), Tag: tag,
-				Group: "hq", Target: &catalogv1.Descriptor{MediaType: "a/b", Size: 1, Digest: fmt.Sprintf("sha256:%064d", revision)}}}})
+				Group: "hq", Target: &catalogv1.Descriptor{MediaType: "a/b", Size: 1, Digest: imageOf(revision)}}}})
 		}
 		hq.Apply(cmd)
 	}
@@ -312,6 +314,19 @@ func TestResync_SendsTheDifference(t *testing.T) {
 		if f.check(hq.Snapshot()); received != c.received || f.Snapshot().Len() != c.held {
 			t.Errorf("%s: %d records received and %d held, want %d and %d", c.name, received, f.Snapshot().Len(), c.received, c.held)
 		}
+	}
+}
+
+// TestPartial_ImportedSignatures: signatures have no date of their own, so those of an import all seem recent.
+func TestPartial_ImportedSignatures(t *testing.T) {
+	hq, f := filled(1, 50), newFollower(t, "hq/a", "**")
+	for image := range 50 {
+		pushAll(hq, 1, catalog.SignatureTags(imageOf(uint64(image + 1)))[0])
+	}
+	f.keep(1)
+	f.catchUp(hq)
+	if f.check(hq.Snapshot()); f.Snapshot().Len() != 10 {
+		t.Errorf("it holds %d records, want the last five images and their signatures", f.Snapshot().Len())
 	}
 }
 
