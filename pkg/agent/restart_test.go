@@ -198,7 +198,7 @@ func testBacklog(t *testing.T) {
 }
 
 // TestBacklog_HoldsUpNothingElse: a site that has deferred most records delivers an urgent image and a new push first.
-// Headquarters sees that the push is there, and takes nothing of the backlog for delivered.
+// Headquarters sees that they are there, and takes nothing of the backlog for delivered.
 func TestBacklog_HoldsUpNothingElse(t *testing.T) { inWorld(t, testBacklogHoldsUpNothingElse) }
 
 func testBacklogHoldsUpNothingElse(t *testing.T) {
@@ -219,6 +219,7 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 		Repository: fix.Repository, Tag: fix.Tag, Target: rec.GetTarget(), Expect: rec.GetRevision(), Urgent: true}}}); err != nil {
 		t.Fatal(err)
 	}
+	publish("app/later")
 	time.Sleep(11 * time.Minute) // until the records are no fresh pushes
 
 	city := newLargeSite(t, "hq/city", hq)
@@ -245,6 +246,12 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 	}
 	fresh, _ := publish("new")
 	until(t, "the push is reported", func() bool { state, _ := where(fresh); return state == "delivered" })
+	if state, reason := where(fix); state != "delivered" {
+		t.Errorf("the urgent image is %s: %s", state, reason)
+	}
+	if lag := hq.overview.Lag(overview.FindSite(hq.Node.Health(), "city")); lag > 10*time.Minute {
+		t.Errorf("the new site has lagged for %v", lag)
+	}
 	if !city.refs.HasDeferred() {
 		t.Fatalf("the backlog went first: %d tags were put; %v", city.of("PUT manifests"), overview.FindSite(hq.Node.Health(), "city"))
 	}

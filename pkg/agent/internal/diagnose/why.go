@@ -244,7 +244,7 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 
 // processed reports whether this site has processed a record. If the ref is not pending then, it is delivered.
 func (w *Why) processed(ref catalog.Ref, raw, rec *catalogv1.Record) bool {
-	if w.Refs.Reached() >= raw.GetRevision() {
+	if w.Refs.Processed(raw.GetRevision()) {
 		return true
 	}
 	st, err := w.Refs.Stored(ref)

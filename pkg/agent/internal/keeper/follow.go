@@ -151,15 +151,19 @@ const freshAge = 10 * time.Minute
 
 // offer queues a record, or defers it.
 func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
-	if ref := catalog.RefOf(raw); (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(raw) {
+	switch ref := catalog.RefOf(raw); {
+	case refs.Preference(raw) != transferv1.Priority_PRIORITY_BACKLOG:
+		f.QueueRecord(snap, raw)
+		f.Refs.Prefer(raw.GetRevision())
+	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(raw):
 		f.Refs.Defer(ref, raw.GetRevision())
-	} else {
+	default:
 		f.QueueRecord(snap, raw)
 	}
 }
 
-// mayWait reports whether a record has no priority, is neither a fresh push nor the deletion of a tag that is here,
-// and interrupts no delivery.
+// mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
+// no delivery.
 func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 	ref := catalog.RefOf(raw)
 	if catalog.Tombstone(raw) {
@@ -167,9 +171,7 @@ func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 			return false
 		}
 	}
-	priority, _ := f.Refs.Priority(ref)
-	return priority == transferv1.Priority_PRIORITY_BACKLOG && f.Refs.Pending(ref) == nil &&
-		time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge
+	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are

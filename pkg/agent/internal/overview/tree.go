@@ -159,9 +159,15 @@ func refusedBy(m *adminv1.TreeMember) bool {
 	return cause == causes.CauseRevoked || cause == causes.CauseEnded
 }
 
+// followed returns the revision up to which a site has received records. The age of one that it has deferred says nothing
+// about the site, which may be new.
+func followed(h *treev1.SiteHealth) uint64 {
+	return max(h.GetRevision(), h.GetDeferred().GetFollowed())
+}
+
 // Lag returns for how long a site has lacked the oldest record or ref that it should have.
 func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
-	longest := o.recordLag(h.GetGroup(), h.GetRevision())
+	longest := o.recordLag(h.GetGroup(), followed(h))
 	if h.GetPendingTotal() == 0 {
 		return longest
 	}

@@ -155,7 +155,7 @@ func (o *Overview) siteState(
 	want := catalog.TagDigest(rec)
 	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), Want: want}
 	pending := view.Pending(h.GetSite(), ref)
-	processed := tree.Processed(h, rec.GetRevision())
+	processed := tree.Processed(h, rec.GetRevision()) || tree.Processed(h, raw.GetRevision())
 	received := processed && rollout.Covered(o.Config.Group, view.Group(h.GetGroup()), h, ref.Repository)
 	if state := pending.GetState(); !processed && (state == "accepted" || state == "drifted") {
 		pending = nil // it was left as it is for an earlier record, and a new one is delivered all the same

@@ -1,10 +1,16 @@
 package refs
 
 import (
+	"slices"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
+
+// maxPreferred bounds the revisions that a site reports as processed out of turn.
+const maxPreferred = 500
 
 // deferred are the repositories with records that are not looked at yet, because the queue is full.
 type deferred struct {
@@ -12,6 +18,8 @@ type deferred struct {
 	order []string
 	below uint64 // the revision before the first of these records
 	last  uint64 // the revision of the last
+	// preferred are the newest revisions with a priority that were looked at, in order.
+	preferred []uint64
 }
 
 // Defer notes that a record is neither delivered nor pending, as far as is known. Reached stays below it until
@@ -21,11 +29,32 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	defer t.mu.Unlock()
 	d := &t.deferred
 	if len(d.order) == 0 {
-		*d = deferred{has: map[string]bool{}, below: revision - 1}
+		*d = deferred{has: map[string]bool{}, below: revision - 1, preferred: d.preferred}
 	}
 	if d.below, d.last = min(d.below, revision-1), max(d.last, revision); !d.has[ref.Repository] {
 		d.has[ref.Repository], d.order = true, append(d.order, ref.Repository)
 	}
+}
+
+// Prefer notes that a record is delivered or pending, whatever is deferred around it.
+func (t *Table) Prefer(revision uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := &t.deferred
+	if i, has := slices.BinarySearch(d.preferred, revision); !has {
+		d.preferred = slices.Insert(d.preferred, i, revision)
+		d.preferred = d.preferred[max(0, len(d.preferred)-maxPreferred):]
+	}
+}
+
+// report returns what the site reports once it has read the catalog up to a revision; nil: nothing is deferred.
+func (d *deferred) report(followed uint64) *treev1.Deferred {
+	if len(d.order) == 0 {
+		d.preferred = nil
+		return nil
+	}
+	end, _ := slices.BinarySearch(d.preferred, d.last)
+	return &treev1.Deferred{Last: d.last, Followed: followed, Except: slices.Clone(d.preferred[:end])}
 }
 
 // TakeDeferred returns the repository that was deferred first. There must be one. The caller looks at all of its records
@@ -59,4 +88,11 @@ func (t *Table) Deferred() *treev1.Deferred {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.beyond
+}
+
+// Processed reports whether the record with a revision is either delivered or pending.
+func (t *Table) Processed(revision uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return tree.Processed(&treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond}, revision)
 }

@@ -18,16 +18,23 @@ const recentRollout = 72 * time.Hour
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 	raw, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
+	class := Preference(raw)
+	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(raw, p.GetSince().AsTime()) {
+		class = transferv1.Priority_PRIORITY_PUSH
+	}
+	return class, p.GetBytesLeft()
+}
+
+// Preference returns the priority that a record has at every site.
+func Preference(raw *catalogv1.Record) transferv1.Priority {
 	// A rollback that has ended leaves no release.
 	byRollout := strings.HasPrefix(raw.GetPublishedBy(), "rollout/") ||
 		slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 	switch {
 	case catalog.Urgent(raw, time.Now()):
-		return transferv1.Priority_PRIORITY_URGENT, p.GetBytesLeft()
+		return transferv1.Priority_PRIORITY_URGENT
 	case byRollout && time.Since(raw.GetPublishedAt().AsTime()) < recentRollout:
-		return transferv1.Priority_PRIORITY_ROLLOUT, p.GetBytesLeft()
-	case p != nil && t.isFresh(raw, p.GetSince().AsTime()):
-		return transferv1.Priority_PRIORITY_PUSH, p.GetBytesLeft()
+		return transferv1.Priority_PRIORITY_ROLLOUT
 	}
-	return transferv1.Priority_PRIORITY_BACKLOG, p.GetBytesLeft()
+	return transferv1.Priority_PRIORITY_BACKLOG
 }

@@ -272,9 +272,8 @@ func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.endReceiving()
-	var beyond *treev1.Deferred
-	if len(t.deferred.order) > 0 {
-		beyond = &treev1.Deferred{Last: t.deferred.last, Followed: revision}
+	beyond := t.deferred.report(revision)
+	if beyond != nil {
 		revision = min(revision, t.deferred.below)
 	}
 	if revision != t.revision || received != t.received || !proto.Equal(beyond, t.beyond) {

@@ -41,7 +41,7 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	p := srv.Refs.Pending(ref)
 	if p == nil {
 		rec, ok := srv.Desired.Catalog().Get(ref)
-		return ok && rec.GetRevision() > srv.Refs.Reached() // no worker has seen the record yet
+		return ok && !srv.Refs.Processed(rec.GetRevision()) // no worker has seen the record yet
 	}
 	switch p.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:

@@ -5,8 +5,8 @@ import "time"
 // A key costs memory, and so does its pending ref. So those that may find a million keys at once add them one
 // repository at a time, as the queue drains. Pushes never wait for that.
 
-// defaultBacklog is the default of Queue.Backlog: the pushes of a day in a large company, and about 8 MB.
-const defaultBacklog = 5_000
+// defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
+const defaultBacklog = 2_000
 
 func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.timers) }
 

@@ -46,7 +46,8 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 // Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
 func Processed(h *treev1.SiteHealth, revision uint64) bool {
 	d := h.GetDeferred()
-	return revision <= h.GetRevision() || revision > d.GetLast() && revision <= d.GetFollowed()
+	return revision <= h.GetRevision() ||
+		revision <= d.GetFollowed() && (revision > d.GetLast() || slices.Contains(d.GetExcept(), revision))
 }
 
 // Read returns the health of all groups and sites in any order, and where the given refs are

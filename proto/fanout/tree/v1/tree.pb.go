@@ -2672,7 +2672,10 @@ type Deferred struct {
 	// last is the highest revision that it has put off.
 	Last uint64 `protobuf:"varint,1,opt,name=last,proto3" json:"last,omitempty"`
 	// followed is the newest revision that it has read. It has processed those after last, up to this one.
-	Followed      uint64 `protobuf:"varint,2,opt,name=followed,proto3" json:"followed,omitempty"`
+	Followed uint64 `protobuf:"varint,2,opt,name=followed,proto3" json:"followed,omitempty"`
+	// except are revisions before last that it has processed out of turn: those of rollouts and urgent images. They are
+	// sorted.
+	Except        []uint64 `protobuf:"varint,3,rep,packed,name=except,proto3" json:"except,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2719,6 +2722,13 @@ func (x *Deferred) GetFollowed() uint64 {
 		return x.Followed
 	}
 	return 0
+}
+
+func (x *Deferred) GetExcept() []uint64 {
+	if x != nil {
+		return x.Except
+	}
+	return nil
 }
 
 // PurgeReport lists the purges that a site knows, by the revisions of their records.
@@ -4930,10 +4940,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06cloned\x18q \x01(\bR\x06cloned\x124\n" +
 	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\x12\x19\n" +
 	"\asending\x18\x8c\x01 \x01(\bR\asending\x125\n" +
-	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\":\n" +
+	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\"R\n" +
 	"\bDeferred\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
-	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\"l\n" +
+	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\x12\x16\n" +
+	"\x06except\x18\x03 \x03(\x04R\x06except\"l\n" +
 	"\vPurgeReport\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04done\x18\x02 \x03(\x04R\x04done\x12-\n" +
