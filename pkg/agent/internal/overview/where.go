@@ -188,9 +188,9 @@ func (o *Overview) siteState(
 		s.State = "unknown"
 		s.Reason = "the site leaves more refs as they are than it reports one by one, so it may show another image; " +
 			"fanoutctl why asks the site itself"
-	case !o.Config.Headquarters() && h.GetGroup() != o.Config.Group && h.GetRevision() > o.Node.Catalog().Reached().GetRevision():
+	case !o.Config.Headquarters() && h.GetGroup() != o.Config.Group && followed(h) > o.Node.Catalog().Reached().GetRevision():
 		s.State, s.Reason = "unknown", "the site has newer records than this group; run fanoutctl where at headquarters"
-	case received && !o.Desired.KeptSince(h.GetGroup(), raw, h.GetRevision()):
+	case received && !o.Desired.KeptSince(h.GetGroup(), raw, followed(h)):
 		s.State = "unknown"
 		s.Reason = "the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out"
 	case !h.GetStarting() && received && (h.GetPendingFrom() == 0 || rec.GetRevision() < h.GetPendingFrom()):
