@@ -63,6 +63,7 @@ type turn struct {
 	lease   lease // its part of the pacer's window
 	overdue *time.Timer
 	unused  bool // see abandon
+	flows   bool // the last answer was content
 }
 
 // take waits for the turn of a request. Without an error, the caller must end it.
@@ -251,9 +252,7 @@ func (s *scheduler) stops(r Rank) error {
 func (s *scheduler) reorder() {
 	s.change(func() {
 		for t := range s.loose {
-			if t.rank().Priority > t.ranked.Priority {
-				t.recall()
-			}
+			t.recallIfOutdated()
 		}
 	})
 }
@@ -281,6 +280,7 @@ func (t *turn) lookedUp(took time.Duration) {
 // got records a message of n bytes.
 func (t *turn) got(n int64) {
 	t.s.change(func() {
+		t.flows = true
 		t.s.charge(t, time.Now(), max(n-t.paid, 0))
 		if t.paid = max(t.paid-n, 0); t.paced {
 			t.s.pacer.got(&t.lease, n)
@@ -313,19 +313,24 @@ func (t *turn) loosen() {
 		t.s.loose = map[*turn]bool{}
 	}
 	if t.recall != nil {
-		// The priority may have risen while the request was under way.
-		if t.s.loose[t] = true; t.unused || t.rank().Priority > t.ranked.Priority {
-			t.recall()
-		}
+		t.s.loose[t], t.flows = true, false
+		t.recallIfOutdated() // it may have become so while its content flowed
+	}
+}
+
+// recallIfOutdated recalls a request that nobody wants, or whose priority has risen, if its source keeps it waiting.
+// Otherwise the content that is under way would be lost. A source says soon when it waits again.
+func (t *turn) recallIfOutdated() {
+	if t.s.loose[t] && !t.flows && (t.unused || t.rank().Priority > t.ranked.Priority) {
+		t.recall()
 	}
 }
 
 // abandon recalls a request as soon as its content is not under way.
 func (t *turn) abandon() {
 	t.s.change(func() {
-		if t.unused = true; t.s.loose[t] {
-			t.recall()
-		}
+		t.unused = true
+		t.recallIfOutdated()
 	})
 }
 

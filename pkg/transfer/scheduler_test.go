@@ -247,6 +247,42 @@ func TestRelease_KeepsWhatIsUnderWay(t *testing.T) {
 	})
 }
 
+// The same holds for a request that its source kept waiting at first, and for a rise of its priority.
+func TestRecall_NotWhileContentFlows(t *testing.T) {
+	for _, rises := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			const first, size = 8 << 20, 500 << 10 // after the first blob, one request has two pieces
+			c := newChain(t, kbit(20_000))
+			c.links["gd-a"].delay = 100 * time.Millisecond
+			c.timeOf(c.sz, c.blob(first))
+			c.gd.fetcher.SetBudget(transfer.Budget{Limited: true})
+			time.AfterFunc(time.Second, func() { c.gd.fetcher.SetBudget(transfer.Budget{}) })
+			b, l := c.blob(size), c.links["gd-a"]
+			l.change(func() { l.bytes = 0 })
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			go func() {
+				for c.sz.received("gd-a") == first {
+					time.Sleep(10 * time.Millisecond)
+				}
+				if rises {
+					c.Store(b.digest, transfer.Rank{Priority: transferv1.Priority_PRIORITY_URGENT})
+					_ = c.sz.fetch(ctx, b)
+				} else {
+					cancel()
+				}
+			}()
+			_ = c.sz.fetch(ctx, b)
+			c.timeOf(c.sz, b)
+			l.change(func() {
+				if l.bytes > size*102/100 {
+					t.Errorf("with a rise %t, the link carried %d bytes", rises, l.bytes)
+				}
+			})
+		})
+	}
+}
+
 // Children get equal shares of their parent's budget, however many streams they have.
 func TestBudget_ChildrenShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
