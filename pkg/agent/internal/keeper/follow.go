@@ -61,6 +61,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	defer stop()
 	var seen, read uint64 // read is how far a resync was followed
 	var epoch, scope string
+	var replaced bool // it lasts until no resync runs, since one may follow another at once
 	var keep uint32
 	var rule *catalogv1.KeepRule
 	taken := f.Desired.Takeovers()
@@ -77,10 +78,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		freezes.update(f, snap)
 		f.Refs.Unpark(refs.UntilRolloutEnds, func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil })
 		pos := snap.Position()
-		replaced := pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned()
-		if replaced {
+		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
 			// Records with old revisions may be new here, so all are read.
-			epoch, scope, seen, read = pos.GetEpoch(), pos.GetScope(), 0, 0
+			epoch, scope, seen, read, replaced = pos.GetEpoch(), pos.GetScope(), 0, 0, true
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
 			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
@@ -108,6 +108,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		if snap.Resyncing() == "" {
 			if replaced {
 				f.Refs.Retain(snap)
+				replaced = false
 			}
 			f.queueDeferred(snap)
 			seen = pos.GetRevision()

@@ -120,9 +120,11 @@ func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// markDone notes that nothing is left to do for the record, if there is one.
+// markDone notes that nothing is left to do for the ref.
 func (k *Keeper) markDone(f *facts) {
 	if f.rec != nil {
 		k.Refs.Done(f.ref, f.rec.GetRevision())
+	} else {
+		k.Refs.Drop(f.ref)
 	}
 }

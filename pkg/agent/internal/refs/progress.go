@@ -226,6 +226,15 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 	})
 }
 
+// Drop makes a ref synced if it has no record. An attempt may have made it pending again just after Retain.
+func (t *Table) Drop(ref catalog.Ref) {
+	t.edit(ref, func(e *entry) {
+		if raw, _ := t.deps.Desired.Record(ref); raw == nil {
+			e.pending = nil
+		}
+	})
+}
+
 // Retain ends the deliveries and forgets the progress of the refs that are not in a catalog, after that was replaced.
 func (t *Table) Retain(snap *catalog.Snapshot) {
 	t.editAll(func(ref catalog.Ref, e *entry) {

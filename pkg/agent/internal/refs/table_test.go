@@ -170,6 +170,18 @@ func TestTable_RetainForgetsWhatTheCatalogDropped(t *testing.T) {
 	}
 }
 
+func TestTable_DropNeedsTheRecordGone(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	listed, gone := catalog.RefOf(f.record(v1)), catalog.Ref{Repository: "secret/keys", Tag: "latest"}
+	for ref, stays := range map[catalog.Ref]bool{listed: true, gone: false} {
+		f.Begin(ref, 1, "")
+		if f.Drop(ref); (f.Pending(ref) != nil) != stays {
+			t.Errorf("%s is pending as %v", ref, f.Pending(ref))
+		}
+	}
+}
+
 func TestTable_RetainEndsADelivery(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
