@@ -218,6 +218,8 @@ const zh = [
   ["the site does not answer; last known: %s, %s", "站点没有应答；最后所知：{0}，{1}"],
   ["the site does not answer; last known: %s", "站点没有应答；最后所知：{0}"],
   ["the site leaves more refs as they are than it reports one by one, so it may show another image; fanoutctl why asks the site itself", "站点保留原状的引用多于它逐一报告的数量，因此镜像可能不同；fanoutctl why 会直接询问站点"],
+  ["the site has newer records than this group; run fanoutctl where at headquarters", "站点的记录比本组的更新；请在总部运行 fanoutctl where"],
+  ["the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out", "站点尚未收到该仓库的最新变更，因此 subscribe.keep 可能仍未包含此标签"],
   ["the site works through more refs than it reports, so this one may be delivered; fanoutctl why asks the site itself", "站点正在处理的引用多于它报告的数量，因此它可能已送达；fanoutctl why 会直接询问站点"],
   ["%s refs are pending there, more than the site reports one by one, so this one may be delivered; fanoutctl why asks the site itself", "那里有 {0} 个待处理的引用，多于站点逐一报告的数量，因此它可能已送达；fanoutctl why 会直接询问站点"],
   ["the site has not reported yet", "站点尚未报告"],
