@@ -58,6 +58,7 @@ func (g *group) allowImage(img *image) {
 
 // allowRecall makes room for an image whose priority is about to rise. A site then cancels the requests that its
 // parent has kept waiting, and sends them again. It never sees, and so can't count, the bytes that were under way.
+// The parent's word that it waits can be old, since it queues behind content. So they can exceed a round trip.
 func (s *sim) allowRecall(img *image) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +67,7 @@ func (s *sim) allowRecall(img *image) {
 		size += framed(content)
 	}
 	for _, g := range s.groups[1:] {
-		g.traffic.allowed += min(size, int64(float64(g.rate)*2*g.delay.Seconds())) // one round trip
+		g.traffic.allowed += min(size, g.rate/2+int64(float64(g.rate)*2*g.delay.Seconds()))
 	}
 }
 
