@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"time"
 
@@ -84,11 +85,19 @@ func release(s *sim, r *rand.Rand) action {
 	}}
 }
 
+// startedBefore is the refusal that names the rollout of an earlier attempt, whose answer was lost.
+var startedBefore = regexp.MustCompile(`is under rollout (\w+), which is \S+ and brings the same image`)
+
 // promote starts a rollout, and returns its ID.
 func (s *sim) promote(req *adminv1.StartRolloutRequest) (id string) {
+	asked := false
 	s.until(fmt.Sprint("promote ", req.GetRefs()), func() error {
 		resp, err := ask(s.hq(), (*process).StartRollout, req)
-		id = resp.GetRollout().GetId()
+		if m := startedBefore.FindStringSubmatch(fmt.Sprint(err)); m != nil && asked {
+			id = m[1]
+			return nil
+		}
+		id, asked = resp.GetRollout().GetId(), true
 		return err
 	})
 	s.say("rollout %s promotes %v", id, req.GetRefs())
