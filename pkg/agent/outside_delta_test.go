@@ -149,7 +149,10 @@ func TestDelta_Decision(t *testing.T) {
 				layer := registrytest.Bytes(1, 3*mib/2)
 				sz.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
 				time.Sleep(time.Second) // until the province has it, too
-				sz.shows("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), layer...))))
+				digest := hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), layer...)))
+				if sz.shows("app/web:2", digest); c.province != witness {
+					sites["gd"].shows("app/web:2", digest) // it may be later than the city
+				}
 				if got := sum(layersRebuilt, sites["gd"]); got != c.rebuilt || sum(layersRebuilt, sz) != 1 {
 					t.Errorf("the province rebuilt %v layers, and the city %v", got, sum(layersRebuilt, sz))
 				}
