@@ -60,7 +60,7 @@ func (r *relays) take(digest, asker string, passed int64) (*relayLease, error) {
 }
 
 // put ends a range. One that brought nothing does not renew the lease. Its site asks others next, and if those were told
-// to wait for it, it would wait for ever for a blob that is lost.
+// to wait for it, it would wait forever for a blob that is lost.
 func (r *relays) put(one *relayLease, brought bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
