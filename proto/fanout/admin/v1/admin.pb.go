@@ -409,13 +409,16 @@ type PublishRequest struct {
 	// INVALID_ARGUMENT.
 	Look string `protobuf:"bytes,20,opt,name=look,proto3" json:"look,omitempty"`
 	// image_ids are images to pin, as HOST/REPOSITORY@DIGEST with the names that a site's registry has. ref is
-	// empty then. Each gets one response, in any order; the last response has done set and no image_id. An older
-	// agent finds no ref and returns INVALID_ARGUMENT.
+	// empty then. Each gets a response for every repository that has its digest, and at least one, in any order. The
+	// last response has done set and no image_id. An older agent finds no ref and returns INVALID_ARGUMENT.
 	ImageIds []string `protobuf:"bytes,30,rep,name=image_ids,json=imageIds,proto3" json:"image_ids,omitempty"`
 	// pin_for is how long the digest in ref, or those in image_ids, stay pinned at least. Absent: without an end.
 	PinFor *durationpb.Duration `protobuf:"bytes,31,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`
 	// urgent sends the image before all other content.
-	Urgent        bool `protobuf:"varint,40,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,40,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// exact_ref has the form REPOSITORY:TAG@DIGEST, and publishes the tag only if it has that digest. ref is empty
+	// then. An older agent, which would pin the digest of such a ref, finds no ref and returns INVALID_ARGUMENT.
+	ExactRef      string `protobuf:"bytes,41,opt,name=exact_ref,json=exactRef,proto3" json:"exact_ref,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -504,6 +507,13 @@ func (x *PublishRequest) GetUrgent() bool {
 		return x.Urgent
 	}
 	return false
+}
+
+func (x *PublishRequest) GetExactRef() string {
+	if x != nil {
+		return x.ExactRef
+	}
+	return ""
 }
 
 // PublishResponse is the progress of a publish.
@@ -10934,7 +10944,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05shown\x18\a \x01(\tR\x05shown\x12%\n" +
 	"\x0ebytes_received\x18\b \x01(\x03R\rbytesReceived\x12\x1f\n" +
 	"\vbytes_saved\x18\t \x01(\x03R\n" +
-	"bytesSaved\"\xf3\x01\n" +
+	"bytesSaved\"\x90\x02\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -10943,7 +10953,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04look\x18\x14 \x01(\tR\x04look\x12\x1b\n" +
 	"\timage_ids\x18\x1e \x03(\tR\bimageIds\x122\n" +
 	"\apin_for\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\x12\x16\n" +
-	"\x06urgent\x18( \x01(\bR\x06urgent\"\xef\x04\n" +
+	"\x06urgent\x18( \x01(\bR\x06urgent\x12\x1b\n" +
+	"\texact_ref\x18) \x01(\tR\bexactRef\"\xef\x04\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
