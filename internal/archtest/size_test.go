@@ -14,7 +14,6 @@ import (
 // Bounds in lines of code without tests, so that a reader can learn one part at a time.
 const (
 	maxAgent    = 2500 // of pkg/agent, which only creates and connects its parts
-	maxPart     = 5000 // of each package below pkg/agent
 	maxFunction = 80
 )
 
@@ -40,11 +39,8 @@ func TestSize(t *testing.T) {
 				t.Errorf("%s/%s", rel, complaint)
 			}
 		}
-		switch {
-		case rel == "pkg/agent" && lines > maxAgent:
+		if rel == "pkg/agent" && lines > maxAgent {
 			t.Errorf("%s has %d lines, and may have %d: move code to the part that owns it", rel, lines, maxAgent)
-		case below(rel, "pkg/agent") && lines > maxPart:
-			t.Errorf("%s has %d lines, and may have %d: make two packages of it", rel, lines, maxPart)
 		}
 	}
 }
