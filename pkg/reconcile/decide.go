@@ -44,6 +44,9 @@ type Facts struct {
 	// They count only if the tag is missing and the settings accept that.
 	Newest, Only, Live bool
 
+	// SignsHeld means that Theirs is a signature of an image that the site holds. It counts only if the tag is missing.
+	SignsHeld bool
+
 	// Shared means that other members of the group use the same storage.
 	Shared bool
 	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
@@ -74,6 +77,8 @@ const (
 	ChangedByUser
 	// HasReferrers: does the registry list all referrers of the record?
 	HasReferrers
+	// LeftWithImage: does the repository lack the manifest that the tag signs, too?
+	LeftWithImage
 )
 
 // Next is the next step for a ref.
@@ -139,7 +144,8 @@ func Decide(f Facts) Decision {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
 	rules := []func(){
-		d.overwritten, d.newest, d.platforms, d.expiry, d.sweep, d.announced, d.losses, d.intact, d.conflict, d.freeze, d.shared,
+		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.sweep, d.announced, d.losses, d.intact,
+		d.conflict, d.freeze, d.shared,
 	}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
@@ -213,6 +219,18 @@ func (d *decider) platforms() {
 	}
 	if lacks {
 		d.Verdict = verdict(Deliver, "the registry lacks platforms that this site subscribes to")
+	}
+}
+
+// signature keeps the record of a signature that the registry has collected with a held image. Both may come back. The
+// deletion of a signature alone counts like any other.
+func (d *decider) signature() {
+	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
+	if !deleted || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
+		return
+	}
+	if left, _ := d.ask(LeftWithImage); left {
+		d.Verdict, d.Withdraw = verdict(Accept, "deleted with its image; both are held"), d.Deletion != nil
 	}
 }
 

@@ -48,6 +48,7 @@ const zh = {
   "NotAsked": "未能询问",
   "NotKnown": "目录中尚无",
   "NotPutBack": "未能放回",
+  "SignatureNotUndone": "签名未能恢复",
   "PlanSet": "已设置计划",
   "NewestDeleted": "最新镜像被删除",
   "PoliciesSet": "已设置策略",

@@ -375,6 +375,8 @@ const zh = [
   ["%s that no site has any more", "已没有任何站点持有：{0}"],
   ["it was deleted in that registry, and by publish.deletes such a deletion is not published", "它在该镜像仓库中被删除，而按 publish.deletes 的设置，这种删除不发布"],
   ["the tag was %s there, and drift is set to report", "该标签在那里被{0}，而 drift 设为 report"],
+  ["deleted with its image; both are held", "已随其镜像一起删除；两者均被保留"],
+  ["the signature was deleted with its image, and comes back with it", "该签名已随其镜像一起删除，并会随镜像一起恢复"],
   ["the tag was changed there, and drift is set to accept", "该标签在那里被改动，而 drift 设为 accept"],
   ["changed", "改动"],
   ["deleted", "删除"],

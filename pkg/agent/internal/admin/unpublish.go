@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -109,6 +111,7 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}
+		s.undoSignatures(ctx, rec, actor)
 		tctx := s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
 		got, err := s.Parts.Tracer.TracePublish(tctx, spans.Undo, ref, "", actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
@@ -127,6 +130,31 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 		return &adminv1.UndoResponse{Ref: ref.String(), Digest: digest, Revision: got.GetRevision(),
 			Waiting: s.Parts.Overview.Without(ref, got), RolledBack: back}, nil
 	})
+}
+
+// deletedTogether bounds how much earlier than that of its image the deletion of a signature is published, if a registry
+// has deleted both at once.
+const deletedTogether = time.Minute
+
+// undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.
+// One that a person has unpublished stays deleted.
+func (s *Server) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
+	manifests := s.Parts.Content.Manifests(image.GetTarget().GetDigest())
+	for _, rec := range desired.Signatures(s.Parts.Node.Catalog(), image.GetRepository(), manifests...) {
+		together := catalog.Tombstone(rec) && rec.GetOrigin() != "" &&
+			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < deletedTogether
+		if !together && !catalog.Expired(rec) {
+			continue
+		}
+		ref, rec := catalog.RefOf(rec), s.Parts.Desired.Project(rec)
+		err := s.findContent(ctx, ref, rec.GetTarget().GetDigest())
+		if err == nil {
+			_, err = s.Parts.Publisher.Undo(ctx, rec, actor)
+		}
+		if err != nil {
+			s.Parts.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
+		}
+	}
 }
 
 // findContent makes sure that some registry still has an image, so that it can be published again.

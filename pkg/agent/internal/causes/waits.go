@@ -75,6 +75,11 @@ func DifferenceAccepted() *treev1.Trouble {
 		"set drift to repair in the configuration of all agents of the group, and restart them")
 }
 
+// SignatureHeld explains a signature that a registry has collected with its image.
+func SignatureHeld() *treev1.Trouble {
+	return New(CauseAccepted, "the signature was deleted with its image, and comes back with it", "")
+}
+
 // Held explains why a group does not show the newest release of a record yet.
 func Held(raw *catalogv1.Record) *treev1.Trouble {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()

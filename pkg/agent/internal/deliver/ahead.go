@@ -22,7 +22,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	raw, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(raw) || catalog.Optional(raw) {
 		dr.Refs.SetAhead(ref, 0)
-		return nil
+		return dr.holdSignature(ctx, raw)
 	}
 	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(raw) && dr.Refs.Repair(ref) == 0 {
 		return nil
@@ -56,11 +56,12 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 func (dr *Deliverer) holdPin(ctx context.Context, rec *catalogv1.Record) error {
 	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
 	held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
-	if err == nil && !held {
+	if err == nil && (!held || len(rec.GetReferrers()) > 0) { // they may be newer than the hold
 		err = dr.HoldContent(ctx, rec)
 	}
 	if err == nil {
 		dr.Refs.SetAhead(catalog.RefOf(rec), rec.GetRevision())
+		dr.queueSignatures(repo, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
 	}
 	return err
 }
@@ -88,6 +89,7 @@ func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.
 func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t catalog.Target) error {
 	ref := catalog.RefOf(raw)
+	defer dr.queueSignatures(ref.Repository, t)
 	if base := catalog.ExpiredBase(raw); base == t.Descriptor.GetDigest() {
 		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
 	}

@@ -33,13 +33,14 @@ type delivery struct {
 	site        *Deliverer
 	ref         catalog.Ref
 	rec         *catalogv1.Record
-	repo        string // into which the content goes: that of the ref, or the place of the hold
-	other       string // the other one of these two, if it may have the content
-	again       bool   // the registry has the image already, so the delivery saves no transfer
-	ours        string // the digest that the tag showed before
-	holdOnly    bool   // put the target under a hold, and leave the tag as it is
-	recheckHold bool   // ask the registry whether the hold exists
-	inOrder     bool   // the tag waits for older ones
+	repo        string        // into which the content goes: that of the ref, or the place of the hold
+	other       string        // the other one of these two, if it may have the content
+	again       bool          // the registry has the image already, so the delivery saves no transfer
+	ours        string        // the digest that the tag showed before
+	holdOnly    bool          // put the target under a hold, and leave the tag as it is
+	recheckHold bool          // ask the registry whether the hold exists
+	inOrder     bool          // the tag waits for older ones
+	signs       []catalog.Ref // the refs that wait for this delivery, since it restores their signature
 	// start is called before the tag moves, and waits for the tags that move together with it.
 	start func(context.Context) error
 
@@ -89,6 +90,9 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		return err
 	}
 	if err := d.choosePlace(ctx); err != nil {
+		return err
+	}
+	if err := d.forgetLostReferrers(ctx); err != nil {
 		return err
 	}
 	defer d.site.Underway.add(d)()
@@ -273,6 +277,9 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	case reconcile.PutTag:
 		if d.holdOnly {
 			return d.putHold(ctx)
+		}
+		if err := d.restoreSignatures(ctx); err != nil {
+			return err
 		}
 		if d.inOrder && d.waitsInLine() {
 			return causes.ErrInLine

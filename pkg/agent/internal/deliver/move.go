@@ -131,7 +131,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
 	if time.Now().Before(dr.Desired.UndoUntil(m.rec)) && !dr.Desired.Catalog().Purged(m.ref.Repository, m.ours) {
-		if err := dr.Registry.Hold(ctx, m.ref.Repository, m.ours); err != nil {
+		if err := dr.holdForUndo(ctx, m); err != nil {
 			return err
 		}
 	}

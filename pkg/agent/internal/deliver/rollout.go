@@ -51,11 +51,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 // such as a staged push that came after the rollout.
 func (dr *Deliverer) canMove(raw *catalogv1.Record) bool {
 	repo, digest := raw.GetRepository(), catalog.TagDigest(dr.Desired.Project(raw))
-	if digest == "" || dr.Refs.HasAhead(raw) {
-		return true
-	}
-	held, _ := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
-	return held
+	return digest == "" || dr.Refs.HasAhead(raw) || dr.holdsAll(repo, digest)
 }
 
 // planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this

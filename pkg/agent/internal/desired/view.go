@@ -27,11 +27,12 @@ type View struct {
 	// Few is the number of records or tags up to which all of them are checked after a start.
 	Few int
 
-	config   *config.Config
-	shadow   shadow
-	missed   atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
-	currents byRepository[Current]
-	naming   byRepository[map[string][]*catalogv1.Record]
+	config     *config.Config
+	shadow     shadow
+	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
+	currents   byRepository[Current]
+	naming     byRepository[map[string][]*catalogv1.Record]
+	containing byRepository[map[string][]string]
 
 	mu     sync.Mutex
 	keptOf *catalog.Snapshot

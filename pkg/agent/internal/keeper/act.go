@@ -118,7 +118,11 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 	case reconcile.Report:
 		return k.report(ctx, f, d.Verdict)
 	case reconcile.Accept:
-		k.leave(f, refs.Accepted, d.Reason, causes.DifferenceAccepted())
+		cause := causes.DifferenceAccepted()
+		if f.Answers[reconcile.LeftWithImage] {
+			cause = causes.SignatureHeld()
+		}
+		k.leave(f, refs.Accepted, d.Reason, cause)
 		return nil
 	case reconcile.Foreign:
 		return k.leaveForeign(ctx, f)

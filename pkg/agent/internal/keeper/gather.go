@@ -87,6 +87,9 @@ func (k *Keeper) gather(f *facts, ours string) {
 	if f.Shadow && f.rec != nil && ours == "" {
 		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
 	}
+	if ours == "" && catalog.SignedDigest(f.ref.Tag) != "" {
+		f.SignsHeld, _ = k.Deliverer.SignsHeld(f.raw) // a store that fails ends the attempt elsewhere
+	}
 	k.gatherLapse(f, snap)
 	if f.Shared {
 		roster := k.Node.Roster()
@@ -130,6 +133,12 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 			return newer, err
 		}
 		return k.History.LeftContent(ctx, f.rec)
+	case reconcile.LeftWithImage:
+		image, err := k.Registry.Observe(ctx, catalog.Ref{Repository: f.ref.Repository, Tag: catalog.SignedDigest(f.ref.Tag)})
+		if errors.Is(err, registry.ErrPullRule) {
+			return false, nil
+		}
+		return image == "", err
 	case reconcile.HasReferrers:
 		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.rec)
 		return len(unlisted) == 0, err

@@ -70,6 +70,7 @@ type Deliverer interface {
 	Freeze(ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
+	SignsHeld(*catalogv1.Record) (bool, error)
 }
 
 // Publisher changes the catalog. *publish.Publisher implements it.

@@ -176,6 +176,12 @@ func (r *Registry) HasPrivateHolds(repo string) bool {
 	return has
 }
 
+// HasHolds reports whether this site holds any content of a repository.
+func (r *Registry) HasHolds(repo string) bool {
+	has, _ := r.Store.HasValues(holdKeys + repo + "@")
+	return has || r.HasPrivateHolds(repo)
+}
+
 // MayBeHeld reports whether an error means that a repository lacks content that a private hold may have.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
 	return (errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)) && r.HasPrivateHolds(repo)

@@ -120,19 +120,15 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 }
 
 // expiredSignatures returns the signatures and attestations of a pin's image that have expired.
-func expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record) (expired []*catalogv1.Record) {
-	for _, tag := range catalog.SignatureTags(pin.GetTarget().GetDigest()) {
-		if rec, _ := snap.Get(catalog.Ref{Repository: pin.GetRepository(), Tag: tag}); catalog.Expired(rec) {
-			expired = append(expired, rec)
-		}
-	}
-	return expired
+func (p *Pinner) expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record) []*catalogv1.Record {
+	all := desired.Signatures(snap, pin.GetRepository(), p.Content.Manifests(pin.GetTarget().GetDigest())...)
+	return slices.DeleteFunc(all, func(rec *catalogv1.Record) bool { return !catalog.Expired(rec) })
 }
 
 // reviveSignatures publishes the expired signatures of a pin again, if a registry still has them. Note names the others.
 func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
-	for _, rec := range expiredSignatures(snap, pin) {
+	for _, rec := range r.expiredSignatures(snap, pin) {
 		rec = r.Desired.Project(rec)
 		_, err := r.find(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
 		if err == nil {
@@ -237,7 +233,7 @@ func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
 // Note returns what a person should know about the reach of a pin. It may be empty.
 func (p *Pinner) Note(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
-	if expired := expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
+	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
 		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
 			"pin the image again when all sites answer, or sign it again"
 	}

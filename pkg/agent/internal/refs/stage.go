@@ -6,6 +6,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -29,6 +30,8 @@ const (
 	Disputed
 	// Staged: it is held, since a wave, a rollback or the end of a freeze may move a tag to it.
 	Staged
+	// Signing: it is held, since it is a signature of a held image.
+	Signing
 	// Pinned: a pin's tag must show it, and it is held for a repair.
 	Pinned
 )
@@ -38,6 +41,13 @@ func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
 
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
+	return t.stage(snap, repo, digest, maxSigned)
+}
+
+// maxSigned bounds a chain of signatures of signatures. Their tags can form a cycle.
+const maxSigned = 3
+
+func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
 	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
 		return Purged, nil
 	}
@@ -47,9 +57,47 @@ func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error
 		if err != nil {
 			return Unwanted, err
 		}
-		highest = max(highest, stage)
+		if highest = max(highest, stage); catalog.TagDigest(raw) == digest && depth > 0 {
+			if held, err := t.heldImagesOf(snap, raw, depth-1); err != nil {
+				return Unwanted, err
+			} else if len(held) > 0 {
+				highest = max(highest, Signing)
+			}
+		}
 	}
 	return highest, nil
+}
+
+// HeldImagesOf returns the images that need a hold, and that a record signs. It may sign a part of them.
+func (t *Table) HeldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record) ([]string, error) {
+	return t.heldImagesOf(snap, raw, maxSigned-1)
+}
+
+func (t *Table) heldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record, depth int) (held []string, _ error) {
+	repo, signed := raw.GetRepository(), catalog.SignedDigest(raw.GetTag())
+	if signed == "" {
+		return nil, nil
+	}
+	for _, image := range append([]string{signed}, t.deps.Desired.Containing(snap, repo, signed, t.Children)...) {
+		stage, err := t.stage(snap, repo, image, depth)
+		if err != nil {
+			return nil, err
+		}
+		if stage.NeedsHold() {
+			held = append(held, image)
+		}
+	}
+	return held, nil
+}
+
+// Children returns the manifests that an index lists, if it is in the cache.
+func (t *Table) Children(index string) (digests []string) {
+	m, _ := t.deps.Store.PeekManifest(index)
+	parsed, _ := registry.ParseManifest(registry.Manifest(m))
+	for _, c := range parsed.Children {
+		digests = append(digests, c.GetDigest())
+	}
+	return digests
 }
 
 // stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters

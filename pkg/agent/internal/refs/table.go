@@ -36,6 +36,7 @@ type Store interface {
 	RefStates(yield func(ref string, st store.RefState) bool) error
 	RefStatesOf(repo string, yield func(tag string, st store.RefState) bool) error
 	LastReceipt() (time.Time, error)
+	PeekManifest(digest string) (store.Manifest, error)
 	Values(prefix string) (map[string][]byte, error)
 	PutValue(key string, value []byte) error
 }

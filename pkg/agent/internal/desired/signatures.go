@@ -1,0 +1,50 @@
+package desired
+
+import (
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Signatures returns the records of cosign's tags for some manifests of a repository, also tombstones.
+func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found []*catalogv1.Record) {
+	for _, digest := range manifests {
+		for _, tag := range catalog.SignatureTags(digest) {
+			if rec, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok {
+				found = append(found, rec)
+			}
+		}
+	}
+	return found
+}
+
+// Containing returns the images that have a manifest as a child or as a referrer, among those that rollouts, pins and
+// deletions hold. children returns those of an index. The result is shared: read only.
+func (v *View) Containing(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
+	return v.containing.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
+		images := map[string][]string{}
+		for rec := range snap.Repository(repo) {
+			if !HoldsContent(rec) && !catalog.Tombstone(rec) {
+				continue
+			}
+			for _, t := range catalog.Images(rec) {
+				var parts []string
+				image := t.Descriptor.GetDigest()
+				if isIndex(t.Descriptor) {
+					parts = children(image)
+				}
+				for _, r := range t.Referrers {
+					parts = append(parts, r.GetDigest())
+				}
+				for _, part := range parts {
+					if !slices.Contains(images[part], image) {
+						images[part] = append(images[part], image)
+					}
+				}
+			}
+		}
+		return images
+	})[digest]
+}
