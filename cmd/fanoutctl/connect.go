@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net/http"
 	"os"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
@@ -87,7 +88,7 @@ func (a *app) connect() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg := client.Config{Server: t.server}
+	cfg := client.Config{Server: t.server, Proxy: http.ProxyFromEnvironment}
 	if !t.server.Loopback() { // a tunnel of SSH may lead to another agent each time
 		a.peer = &peer{known: userconf.KnownIn(userconf.Path(a.env)), addr: t.server.HostPort}
 		cfg.Allow = a.peer.allow

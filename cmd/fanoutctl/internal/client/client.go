@@ -9,6 +9,8 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"net/http"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"time"
@@ -16,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
@@ -23,6 +26,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/login"
+	"github.com/fanout-io/fanout/internal/proxydial"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
@@ -93,6 +97,8 @@ type Config struct {
 	ConnectTimeout time.Duration    // 0 means the default
 	// Allow returns an error if the agent that answers is not the expected one; nil: every agent is.
 	Allow func(identity.ID) error
+	// Proxy returns the HTTP proxy for a connection with TLS that fails without it; nil: there is none.
+	Proxy func(*http.Request) (*url.URL, error)
 }
 
 // Login identifies the user by a token.
@@ -142,6 +148,7 @@ type Client struct {
 	adminv1.AdminServiceClient
 	cfg  Config
 	conn *grpc.ClientConn
+	tcp  *proxydial.Dialer
 }
 
 // New returns a client. It rejects addresses that require TLS if there is no identity. It doesn't connect
@@ -157,9 +164,14 @@ func New(cfg Config) (*Client, error) {
 			Usage: true,
 		}
 	}
-	c := &Client{cfg: cfg}
+	if cfg.plain() {
+		cfg.Proxy = nil
+	}
+	// Keep-alive packets detect a dead machine within a minute. Servers may reject frequent gRPC pings.
+	d := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}}
+	c := &Client{cfg: cfg, tcp: proxydial.New(cfg.Proxy, d.DialContext)}
 	creds := insecure.NewCredentials()
-	var options []grpc.DialOption
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(c.unary), grpc.WithChainStreamInterceptor(c.stream)}
 	switch {
 	case cfg.Server.Socket != "":
 	case cfg.Identity != nil:
@@ -206,9 +218,7 @@ func (c *Client) dialOnce(ctx context.Context) (net.Conn, error) {
 	if path := c.cfg.Server.Socket; path != "" {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
 	}
-	// Keep-alive packets detect a dead machine within a minute. Servers may reject frequent gRPC pings.
-	d := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}}
-	conn, err := d.DialContext(ctx, "tcp", c.cfg.Server.HostPort)
+	conn, err := c.tcp.Connect(ctx, c.cfg.Server.HostPort)
 	if err != nil || !c.cfg.plain() {
 		return conn, err
 	}
@@ -217,6 +227,40 @@ func (c *Client) dialOnce(ctx context.Context) (net.Conn, error) {
 		return nil, fmt.Errorf("%s resolves to %s, which is not on this machine: %w", c.cfg.Server, conn.RemoteAddr(), errNotLoopback)
 	}
 	return conn, nil
+}
+
+// rerouted reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
+// then, so it can be repeated. rerouted first waits for the next connection, which uses the proxy.
+func (c *Client) rerouted(ctx context.Context, err error) bool {
+	if status.Code(err) != codes.Unavailable || !c.tcp.LastRoute(c.cfg.Server.HostPort).Cut() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.ConnectTimeout)
+	defer cancel()
+	for state := c.conn.GetState(); state != connectivity.Ready && c.conn.WaitForStateChange(ctx, state); {
+		state = c.conn.GetState()
+	}
+	return true
+}
+
+func (c *Client) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, reply, cc, opts...)
+	if c.rerouted(ctx, err) {
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	return err
+}
+
+func (c *Client) stream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if c.rerouted(ctx, err) {
+		return open(ctx, desc, cc, method, opts...)
+	}
+	return s, err
 }
 
 // Server returns the agent's address.

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/proxydial"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -55,7 +56,7 @@ type Peers struct {
 	group    string
 	// counted returns the handler that counts the messages with an address; it may be nil.
 	counted func(addr string) stats.Handler
-	Dialer  *dialer
+	Dialer  *proxydial.Dialer
 
 	closing sync.WaitGroup // see discard
 
@@ -76,6 +77,19 @@ func NewPeers(e *env.Env, id *identity.Source, group string, counted func(addr s
 	return &Peers{identity: id, group: group, counted: counted, Dialer: newDialer(e), conns: map[peerKey]*peer{}}
 }
 
+// connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts short.
+const connectTimeout = 15 * time.Second
+
+func newDialer(e *env.Env) *proxydial.Dialer {
+	return proxydial.New(e.OrReal().Proxy, func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := e.DialWithin(connectTimeout)(ctx, network, addr)
+		if tcp, ok := conn.(*net.TCPConn); ok {
+			_ = tcp.SetKeepAlive(false) // gRPC notices dead peers itself, and probes cost bytes on metered links
+		}
+		return conn, err
+	})
+}
+
 // Conn returns the connection to an address for control messages.
 func (p *Peers) Conn(_ context.Context, addr string) (grpc.ClientConnInterface, error) {
 	return p.in(laneControl, addr)
@@ -83,7 +97,7 @@ func (p *Peers) Conn(_ context.Context, addr string) (grpc.ClientConnInterface, 
 
 // Dial opens a connection to an address: directly, or else through the proxy of the environment.
 func (p *Peers) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return p.Dialer.connect(ctx, addr)
+	return p.Dialer.Connect(ctx, addr)
 }
 
 // dialWatched opens a connection whose streams can tell a slow link from a dead one.

@@ -1,4 +1,4 @@
-package peers
+package proxydial
 
 import (
 	"bufio"
@@ -84,8 +84,7 @@ func TestDialer(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := &network{answers: map[string]func(context.Context, net.Conn) error{direct: tt.way, proxy: connects(t, tt.status)}}
-				d := newDialer(nil)
-				d.dial = n.dial
+				d := New(nil, n.dial)
 				d.proxy = func(r *http.Request) (*url.URL, error) {
 					if tt.none {
 						return nil, nil
@@ -96,7 +95,7 @@ func TestDialer(t *testing.T) {
 					n.dialled = nil
 					ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 					defer cancel()
-					conn, err := d.connect(ctx, direct)
+					conn, err := d.Connect(ctx, direct)
 					if err != nil {
 						return "", err
 					}
@@ -137,12 +136,11 @@ func TestDialer(t *testing.T) {
 func TestDialer_HangingProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &network{answers: map[string]func(context.Context, net.Conn) error{"proxy:80": func(context.Context, net.Conn) error { return nil }}}
-		d := newDialer(nil)
-		d.dial = n.dial
+		d := New(nil, n.dial)
 		d.proxy = func(*http.Request) (*url.URL, error) { return url.Parse("http://proxy") }
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		if conn, err := d.connect(ctx, "parent:7400"); err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if conn, err := d.Connect(ctx, "parent:7400"); err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			t.Errorf("got %v, %v", conn, err)
 		}
 	})

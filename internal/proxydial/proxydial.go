@@ -1,4 +1,5 @@
-package peers
+// Package proxydial connects to agents: directly, or else through the HTTP proxy of the environment.
+package proxydial
 
 import (
 	"bufio"
@@ -12,23 +13,23 @@ import (
 	"net/url"
 	"sync"
 	"time"
-
-	"github.com/fanout-io/fanout/internal/env"
 )
 
 const (
 	// directTimeout bounds the direct connection if there is a proxy.
 	directTimeout = 2 * time.Second
-	// connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts
-	// short.
-	connectTimeout = 15 * time.Second
+	// maxRoutes bounds the addresses that are remembered.
+	maxRoutes = 256
 	// proxyPreferred is for how long the proxy is tried first after a direct connection failed.
 	proxyPreferred = 5 * time.Minute
 )
 
-// dialer connects to other agents: directly, or else through the proxy of the environment. That proxy is mostly meant
+// ErrProxy is a part of the error of a connection through the proxy.
+var ErrProxy = errors.New("through the proxy")
+
+// Dialer connects to agents: directly, or else through the proxy of the environment. That proxy is mostly meant
 // for registries or the internet, and may refuse agents, but it can be the only route. It is safe for concurrent use.
-type dialer struct {
+type Dialer struct {
 	// proxy returns the proxy for a request. It may be nil.
 	proxy func(*http.Request) (*url.URL, error)
 	dial  func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -36,28 +37,27 @@ type dialer struct {
 	Wrap func(addr string, c net.Conn) net.Conn
 
 	mu     sync.Mutex
-	routes map[string]route // by address, as it was reached last
+	routes map[string]Route // by address, as it was reached last
 }
 
-// route is how an address was reached.
-type route struct {
+// Route is how an address was reached.
+type Route struct {
 	Proxy        string    // through which the connection goes; empty if it is direct
 	directFailed time.Time // when a direct connection failed; zero if none did
 }
 
-func newDialer(e *env.Env) *dialer {
-	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := e.DialWithin(connectTimeout)(ctx, network, addr)
-		if tcp, ok := conn.(*net.TCPConn); ok {
-			_ = tcp.SetKeepAlive(false) // gRPC notices dead peers itself, and probes cost bytes on metered links
-		}
-		return conn, err
-	}
-	return &dialer{proxy: e.OrReal().Proxy, dial: dial, routes: map[string]route{}}
+// Cut reports whether the last connection was direct, and ended before a byte had arrived. The next one uses the proxy.
+func (r Route) Cut() bool { return r.Proxy == "" && !r.directFailed.IsZero() }
+
+// New returns a dialer. proxy is like that of an http.Transport, and may be nil.
+func New(
+	proxy func(*http.Request) (*url.URL, error), dial func(ctx context.Context, network, addr string) (net.Conn, error),
+) *Dialer {
+	return &Dialer{proxy: proxy, dial: dial, routes: map[string]Route{}}
 }
 
-// connect connects to the fabric address of an agent.
-func (d *dialer) connect(ctx context.Context, addr string) (net.Conn, error) {
+// Connect connects to the fabric address of an agent.
+func (d *Dialer) Connect(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := d.reach(ctx, addr)
 	if err != nil || d.Wrap == nil {
 		return conn, err
@@ -66,7 +66,7 @@ func (d *dialer) connect(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // reach chooses the route to an address. The proxy gets the host name, since only the proxy may be able to resolve it.
-func (d *dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
+func (d *Dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 	if d.proxy == nil {
 		return d.dial(ctx, "tcp", addr)
 	}
@@ -84,15 +84,15 @@ func (d *dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		d.remember(addr, route{})
-		return &unprovedConn{Conn: conn, silent: func() { d.remember(addr, route{directFailed: time.Now()}) }}, nil
+		d.remember(addr, Route{})
+		return &unprovedConn{Conn: conn, silent: func() { d.remember(addr, Route{directFailed: time.Now()}) }}, nil
 	}
 	throughProxy := func(directFailed time.Time) (net.Conn, error) {
 		conn, err := d.tunnel(ctx, proxy, addr)
 		if err != nil {
-			return nil, fmt.Errorf("through the proxy %s of the environment: %w", proxyName(proxy), err)
+			return nil, fmt.Errorf("%w %s of the environment: %w", ErrProxy, proxyName(proxy), err)
 		}
-		d.remember(addr, route{proxyName(proxy), directFailed})
+		d.remember(addr, Route{proxyName(proxy), directFailed})
 		return conn, nil
 	}
 	if failed := d.LastRoute(addr).directFailed; !failed.IsZero() && time.Since(failed) < proxyPreferred {
@@ -114,17 +114,17 @@ func (d *dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // remember records how an address was reached.
-func (d *dialer) remember(addr string, r route) {
+func (d *Dialer) remember(addr string, r Route) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.routes) >= maxPeers {
+	if len(d.routes) >= maxRoutes {
 		clear(d.routes)
 	}
 	d.routes[addr] = r
 }
 
 // LastRoute returns how an address was reached last.
-func (d *dialer) LastRoute(addr string) route {
+func (d *Dialer) LastRoute(addr string) Route {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.routes[addr]
@@ -134,10 +134,10 @@ func (d *dialer) LastRoute(addr string) route {
 func proxyName(proxy *url.URL) string { return proxy.Scheme + "://" + proxy.Host }
 
 // tunnel asks a proxy for a connection to an address.
-func (d *dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net.Conn, err error) {
+func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net.Conn, err error) {
 	port := map[string]string{"http": "80", "https": "443"}[proxy.Scheme]
 	if port == "" {
-		return nil, errors.New("links of the tree can use proxies of http:// and https:// only")
+		return nil, errors.New("only proxies of http:// and https:// can be used")
 	}
 	if proxy.Port() != "" {
 		port = proxy.Port()
