@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,6 +21,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/stats"
 	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 var (
@@ -66,21 +69,31 @@ func (e *HandshakeError) Unwrap() error { return e.Err }
 
 // CertificateRefused reports whether the server refused the certificate of this side, or that there was none.
 func CertificateRefused(err error) bool {
+	// From bad_certificate to certificate_unknown, unknown_ca, certificate_required.
+	return isAlert(err, 42, 43, 44, 45, 46, 48, 116)
+}
+
+// TerminatedText and TerminatedFix explain a handshake for which Terminated is true.
+const (
+	TerminatedText = "the TLS server there is not an agent; probably an ingress, load balancer or proxy on the way terminates TLS"
+	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"
+)
+
+// Terminated reports whether a handshake failed because another TLS server than an agent answered. It has shown a
+// certificate without an ID of fanout, or has refused what all agents accept.
+func Terminated(err error) bool {
+	// protocol_version, unrecognized_name, no_application_protocol.
+	return errors.As(err, new(*HandshakeError)) && (errors.Is(err, identity.ErrID) || isAlert(err, 70, 112, 120))
+}
+
+// isAlert reports whether the server has sent one of some TLS alerts. Their numbers are in RFC 8446, section 6.
+func isAlert(err error, alerts ...uint64) bool {
 	var remote *net.OpError
 	if !errors.As(err, &remote) || remote.Op != "remote error" {
 		return false
 	}
-	// The type of TLS alerts is not exported; its values are those of RFC 8446, section 6.
-	alert := reflect.ValueOf(remote.Err)
-	if alert.Kind() != reflect.Uint8 {
-		return false
-	}
-	switch alert.Uint() {
-	// From bad_certificate to certificate_unknown, unknown_ca, certificate_required.
-	case 42, 43, 44, 45, 46, 48, 116:
-		return true
-	}
-	return false
+	alert := reflect.ValueOf(remote.Err) // its type is not exported
+	return alert.Kind() == reflect.Uint8 && slices.Contains(alerts, alert.Uint())
 }
 
 // Dialer connects to an address, as grpc.WithContextDialer wants it.

@@ -29,6 +29,7 @@ const (
 	otherProtocol = "the server is not a fanout agent"
 	noTLS         = "the server does not speak TLS"
 	untrusted     = "the server's certificate is not trusted: "
+	terminated    = "a proxy on the way probably terminates TLS: "
 	refusesUs     = "the server rejected the client certificate"
 	refusesTLS    = "the server rejected the TLS handshake: "
 )
@@ -96,6 +97,9 @@ func known(err error) (string, bool) {
 	case *callerr.Error:
 		return ofCall(e), true
 	case *callerr.HandshakeError:
+		if callerr.Terminated(e) {
+			return terminated + describe(e.Err), true
+		}
 		return describe(e.Err), true
 	case interface{ GRPCStatus() *status.Status }:
 		return ofStatus(e.GRPCStatus()), true

@@ -84,7 +84,7 @@ func pinned(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error
 	}
 	_, name, err := CertID(chain[0])
 	if err != nil {
-		return nil, err
+		return nil, foreign(chain[0], err)
 	}
 	td, err := parseTrustDomain(name)
 	if err != nil {
@@ -108,6 +108,11 @@ func pinned(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error
 	return bundle, nil
 }
 
+// foreign adds the issuer to the error of a certificate without an ID. It often tells which proxy has answered.
+func foreign(leaf *x509.Certificate, err error) error {
+	return fmt.Errorf("%w (issued by %q)", err, clip(leaf.Issuer.String()))
+}
+
 func hexList(sums [][]byte) string {
 	var out []byte
 	for i, s := range slices.CompactFunc(sums, bytes.Equal) {
@@ -127,7 +132,7 @@ func verifyPeer(cs tls.ConnectionState, bundle *x509bundle.Bundle, allow func(ID
 	leaf := cs.PeerCertificates[0]
 	id, td, err := CertID(leaf)
 	if err != nil {
-		return fmt.Errorf("verifying peer: %w", err)
+		return fmt.Errorf("verifying peer: %w", foreign(leaf, err))
 	}
 	if td != bundle.TrustDomain().Name() {
 		return fmt.Errorf("verifying peer %s: %w: it is of %q, we are of %q", id, ErrTrustDomain, td,

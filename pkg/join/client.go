@@ -120,6 +120,9 @@ func apply(
 			foreign++
 			why = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
 		}
+		if call := new(callerr.Error); errors.As(err, &call) && callerr.Terminated(call.Cause()) {
+			why = fmt.Errorf("%w; %s", why, callerr.TerminatedFix)
+		}
 		if !Transient(err) {
 			return nil, contact{}, why
 		}

@@ -62,7 +62,8 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 	"for %s", "past %s", "%s: resume to go on without it, or roll back",
 	"in group %s", "for repository %s", "for all repositories", "%s%s is at revision %s", "status %s %s",
 	"the answer has warnings or is partial: a store may be down%s",
-	"%s", "(if %s is the host of a registry, leave it out: %s:%s)", "the query returned no value%s", "the query returned no value for the baseline%s", "if that means 0, end it with: or vector(0)", "remote error", "the root changed", "the parent is behind this group", "the server's certificate is not trusted", "the server rejected the TLS handshake"}
+	"%s", "(if %s is the host of a registry, leave it out: %s:%s)", "the query returned no value%s", "the query returned no value for the baseline%s", "if that means 0, end it with: or vector(0)", "remote error", "the root changed", "the parent is behind this group", "the server's certificate is not trusted", "the server rejected the TLS handshake",
+	"a proxy on the way probably terminates TLS"}
 
 // TestSentences: the page has a Chinese text for each sentence that agents write.
 func TestSentences(t *testing.T) {

@@ -128,6 +128,7 @@ export const failures = [
   ["the group has no root", "该组没有根"],
   // checks of rollouts
   ["%s is not in rollouts.checks of headquarters' configuration", "{0} 不在总部配置的 rollouts.checks 中"],
+  ["a proxy on the way probably terminates TLS: %s", "途中的代理很可能终止了 TLS：{0}"],
   ["redirected, but %s", "被重定向，但{0}"],
   // requests to an agent that finds nothing
   ["no site %s is known here", "这里不知道站点 {0}"],

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/callerr"
+	"github.com/fanout-io/fanout/internal/proxydial"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/identity"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -94,6 +95,8 @@ func (c *Client) unreachable(server string, err error) error {
 	switch {
 	case errors.As(cause, &other):
 		return problem(other.Error(), other.Fix())
+	case errors.Is(cause, proxydial.ErrProxy):
+		return problem("can't reach the agent at "+server+": "+said, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
 	case plain && (errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)) && c.wantsTLS():
 		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key, --tls-ca and --trust-domain, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
@@ -106,9 +109,11 @@ func (c *Client) unreachable(server string, err error) error {
 		return problem("the agent at "+server+" takes no logins", "Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
 	case callerr.CertificateRefused(cause):
 		return problem("the agent at "+server+" rejected your certificate", "The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can issue another one: fanoutctl ca issue")
+	case callerr.Terminated(cause):
+		return problem("can't reach the agent at "+server+": "+said, "What to do: "+callerr.TerminatedFix)
 	case errors.As(cause, &handshake) &&
 		(errors.Is(cause, identity.ErrUntrusted) || errors.Is(cause, identity.ErrTrustDomain) ||
-			errors.Is(cause, identity.ErrExpired) || errors.Is(cause, identity.ErrID)):
+			errors.Is(cause, identity.ErrExpired)):
 		return problem("the agent at "+server+" is not trusted: "+said, "Check --tls-ca and --trust-domain, and the agent's certificate.")
 	case errors.As(cause, &handshake):
 		return problem("TLS handshake with "+server+" failed: "+said, "The agent may not use TLS, or another program uses that address.")

@@ -107,7 +107,7 @@ func TestDoctor_Handshakes(t *testing.T) {
 		{"a sibling", secure(agenttest.Identity(t, ours, "hq/gd/sz", "sz-a")), "sz-a of hq/gd/sz answers, which is not above hq/gd/fs", "name agents of hq/gd there"},
 		{"no TLS", listen(nil), "does not speak TLS", "fabric.listen"},
 		{"an ended certificate", secure(ended), "has expired", "new certificate"},
-		{"a web server", callerrtest.Start(t).TLS, "not one of fanout", "correct the address"},
+		{"an ingress or a web server", callerrtest.Start(t).TLS, "terminates TLS", "pass TLS through"},
 		{"nobody", agenttest.ClosedAddr(t), "it does not answer (", "start that agent"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
