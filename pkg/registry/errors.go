@@ -41,6 +41,11 @@ var (
 	ErrDigestAlgorithm = errors.New("sha512 digest refused")
 	// ErrUnsupported: the registry, or this package, doesn't support the operation.
 	ErrUnsupported = errors.New("unsupported")
+	// ErrSchema1: a manifest is in Docker's schema 1, which can't be copied. It is also ErrUnsupported.
+	ErrSchema1 = errors.New("docker schema 1 manifests are not supported")
+	// ErrStorage: the storage to which the registry redirects refuses a request, or fails. It never sees the
+	// credentials, so the error is ErrUnavailable and no other kind, whatever its status.
+	ErrStorage = errors.New("the registry's storage fails")
 	// ErrUnavailable: the registry can't be reached, hangs, or returns a status of 500 or more.
 	ErrUnavailable = errors.New("registry unavailable")
 	// ErrDiskFull: the disk or the storage of the registry is full. It is also ErrUnavailable.
@@ -156,6 +161,9 @@ func (e *Error) Unwrap() error { return e.cause }
 func (e *Error) Is(target error) bool {
 	if e.kind != nil && e.kind == target {
 		return true
+	}
+	if e.kind == ErrStorage {
+		return target == ErrUnavailable
 	}
 	switch target {
 	case ErrNotFound:

@@ -279,7 +279,7 @@ func TestRedirectedBlob_Challenge(t *testing.T) {
 	defer storage.Close()
 	_, c := harbor(t, harbortest.Config{Knobs: harbortest.Knobs{RedirectBlobs: storage.URL + "/bucket/"}})
 	_, err := c.OpenBlob(t.Context(), repo, pushBlob(t, c, repo, []byte("x")), 0, -1)
-	wantIs(t, err, registry.ErrUnauthorized)
+	wantIs(t, err, registry.ErrStorage)
 	if requests != 1 {
 		t.Fatalf("%d requests to the object storage", requests)
 	}

@@ -23,7 +23,7 @@ func (c *Client) attempt(ctx context.Context, in call) (*http.Response, error) {
 		}
 		resp, err := c.send(ctx, in)
 		var e *Error
-		if err == nil || !errors.As(err, &e) {
+		if err == nil || !errors.As(err, &e) || e.kind == ErrStorage { // a storage never sees the credentials
 			return resp, err
 		}
 		if e.Status == http.StatusForbidden && !e.password {

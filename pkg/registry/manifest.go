@@ -75,7 +75,7 @@ func ParseManifest(m Manifest) (Parsed, error) {
 		return Parsed{}, fmt.Errorf("manifest of %d bytes exceeds %d: %w", len(m.Content), MaxManifestBytes,
 			ErrInvalid)
 	}
-	if strings.Contains(m.MediaType, "distribution.manifest.v1+") {
+	if isSchema1(m.MediaType) {
 		return Parsed{}, schema1Error()
 	}
 	var w wireManifest
@@ -96,9 +96,12 @@ func ParseManifest(m Manifest) (Parsed, error) {
 	return p, nil
 }
 
+func isSchema1(mediaType string) bool {
+	return strings.Contains(mediaType, "distribution.manifest.v1+")
+}
+
 func schema1Error() error {
-	return fmt.Errorf("docker schema 1 manifests are not supported; push the image again with a current "+
-		"client: %w", ErrUnsupported)
+	return fmt.Errorf("%w; push the image again with a current client: %w", ErrSchema1, ErrUnsupported)
 }
 
 func mediaTypeOf(outer, inner string) string {

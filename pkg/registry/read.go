@@ -54,7 +54,8 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	closeBody(resp)
 	d := &Descriptor{MediaType: contentType(resp.Header), Digest: resp.Header.Get("Docker-Content-Digest"),
 		Size: resp.ContentLength}
-	if digests.Long(reference) || !ValidDigest(d.Digest) || d.Size <= 0 || !isManifestType(d.MediaType) {
+	if digests.Long(reference) || !ValidDigest(d.Digest) || d.Size <= 0 ||
+		!isManifestType(d.MediaType) && !isSchema1(d.MediaType) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
 	if ValidDigest(reference) && d.Digest != reference {
@@ -76,7 +77,7 @@ func refusedWithoutReason(err error) bool {
 func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
 	m, err := c.manifestAs(ctx, repo, reference, scopes)
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrSchema1) { // such a tag can be compared and replaced
 		return nil, err
 	}
 	return &Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))}, nil
@@ -93,7 +94,7 @@ func (c *Client) manifestCall(op Operation, repo, reference, method string) call
 func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest, error) {
 	m, err := c.manifestAs(ctx, repo, reference, c.pull(repo))
 	if err != nil {
-		return m, err
+		return Manifest{}, err
 	}
 	if err := c.finishDeletion(ctx, repo, reference, m.Digest); err != nil {
 		return Manifest{}, err
@@ -101,6 +102,7 @@ func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest
 	return m, nil
 }
 
+// manifestAs reads a manifest. With ErrSchema1 it returns the manifest too, with the digest that the registry states.
 func (c *Client) manifestAs(ctx context.Context, repo, reference string, scopes []string) (Manifest, error) {
 	if err := checkReference(repo, reference); err != nil {
 		return Manifest{}, err
@@ -127,6 +129,11 @@ func (c *Client) manifestAs(ctx context.Context, repo, reference string, scopes 
 		m.Digest = digests.Of(content, reference)
 	}
 	if want != "" && !hasDigest(content, want) {
+		// The digest of schema 1 leaves out the signatures. Old registries send it as plain JSON.
+		if _, err := ParseManifest(m); errors.Is(err, ErrSchema1) && ValidDigest(want) {
+			m.Digest = want
+			return m, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
+		}
 		e := in.invalidResponse(resp, fmt.Sprintf("the content has digest %s, not %s", m.Digest, c.clean(want)))
 		e.kind = ErrDigest
 		return Manifest{}, e

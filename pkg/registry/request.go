@@ -117,6 +117,10 @@ func (c *Client) send(ctx context.Context, in call) (*http.Response, error) {
 			return resp, nil
 		}
 		if !redirects(resp) {
+			// The registry's own proxy may pass a signed URL on to the storage.
+			if blob := in.op == OpGetBlob || in.op == OpStatBlob; target.Host != c.base.Host || blob && target.RawQuery != "" {
+				return nil, c.storageError(in, resp, target.Host)
+			}
 			return nil, c.responseError(in, resp)
 		}
 		resp.Body.Close()
@@ -320,6 +324,28 @@ func (c *Client) responseError(in call, resp *http.Response) *Error {
 				e.Missing = append(e.Missing, d)
 			}
 		}
+	}
+	return e
+}
+
+// storageCode matches the error code in a response of S3 and of similar services.
+var storageCode = regexp.MustCompile(`<Code>([A-Za-z]{1,64})</Code>`)
+
+// storageError is responseError for a host to which the registry has redirected. It keeps only the error code of the
+// body, since the rest may repeat the signed URL.
+func (c *Client) storageError(in call, resp *http.Response, host string) *Error {
+	defer resp.Body.Close()
+	said := fmt.Sprintf("status %d", resp.StatusCode)
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the status is enough
+	if m := storageCode.FindSubmatch(body); m != nil {
+		said += " " + string(m[1])
+	}
+	cause := &RedirectError{Host: clean(host), Err: errors.New(said)}
+	e := &Error{Op: string(in.op), Repository: in.repo, registryName: c.otherName(in.repo), Reference: in.ref,
+		Status: resp.StatusCode, Message: cause.Error(), RetryAfter: retryAfter(resp.Header), cause: cause, read: true}
+	// These answers mean the same as from the registry itself.
+	if !slices.Contains([]int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}, e.Status) {
+		e.kind = ErrStorage
 	}
 	return e
 }

@@ -47,6 +47,8 @@ export const fixes = [
   ["give the agent's account the right to pull from %s in %s", "在 {1} 中授予代理的账号从 {0} 拉取的权限"],
   ["check whether a proxy between %s and %s changes content", "检查 {0} 与 {1} 之间是否有改动内容的代理"],
   ["run fanoutctl verify %s --repair", "运行 fanoutctl verify {0} --repair"],
+  ["check the storage at %s, the registry's keys for it, and the clocks of both", "检查存储 {0}、镜像仓库访问它的密钥，以及两者的时钟"],
+  ["pull %s and push it again with a client that converts it, such as skopeo copy --format v2s2", "用能转换格式的客户端拉取 {0} 并重新推送，例如 skopeo copy --format v2s2"],
   ["run fanoutctl verify %s --deep --repair", "运行 fanoutctl verify {0} --deep --repair"],
   ["run fanoutctl verify --deep --repair", "运行 fanoutctl verify --deep --repair"],
   ["free space on the disk of %s", "在 {0} 的磁盘上腾出空间"],

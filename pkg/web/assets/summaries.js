@@ -40,6 +40,8 @@ export const summaries = [
   ["the registry", "镜像仓库"],
   ["%s, to which the registry redirects,", "{0}（镜像仓库重定向到该处）"],
   ["the registry sends the agent to another private address for its tokens, %s", "镜像仓库让代理到另一个内网地址取令牌：{0}"],
+  ["the registry redirects to its storage at %s, which does not serve the content", "镜像仓库重定向到其存储 {0}，而该存储不提供内容"],
+  ["the image is in Docker's schema 1, an old format that can't be copied", "镜像是 Docker 的 schema 1 旧格式，无法复制"],
   ["the registry accepts requests but does not answer them", "镜像仓库接收请求但不应答"],
   ["the registry does not answer in time", "镜像仓库没有按时应答"],
   ["deletion is disabled in the registry", "镜像仓库关闭了删除功能"],

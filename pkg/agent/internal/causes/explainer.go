@@ -211,6 +211,9 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 	)
 	if errors.As(err, &redirect) {
 		values["{certified}"], values["{registry}"] = redirect.Host+", to which the registry redirects,", redirect.Host
+		if errors.Is(err, registry.ErrStorage) {
+			values["{figures}"] = " (" + redirect.Err.Error() + ")"
+		}
 	}
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
 		values["{figures}"] = fmt.Sprintf(" (%s of %s, and %s more are needed)", q.Used, q.Limit, q.Adding)

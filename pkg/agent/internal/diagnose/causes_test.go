@@ -55,6 +55,14 @@ func problems(t *testing.T) map[string]error {
 		http.Redirect(w, r, "https://"+r.Host+r.URL.Path, http.StatusPermanentRedirect)
 	}), false, 0)
 	_, notThere := os.Open(filepath.Join(t.TempDir(), "no"))
+	storage := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) }))
+	t.Cleanup(storage.Close)
+	redirected := agenttest.ErrorOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/v2/" {
+			http.Redirect(w, r, storage.URL+"/bucket?signature=1", http.StatusTemporaryRedirect)
+		}
+	}), false, 0)
+	_, schema1 := registry.ParseManifest(registry.Manifest{Content: []byte(`{"schemaVersion":1}`)})
 	broken := status(500, `{"errors":[{"code":"UNKNOWN","message":"unknown error"}]}`)
 	return map[string]error{
 		"platforms-refused":      &causes.PlatformsRefusedError{Err: status(400, `{"errors":[{"code":"MANIFEST_BLOB_UNKNOWN","message":"blob unknown to registry"}]}`)},
@@ -71,6 +79,8 @@ func problems(t *testing.T) map[string]error {
 		"image-incomplete":       &causes.IncompleteError{What: "platform linux/arm64, sha256:1", Err: registry.ErrNotFound},
 		"token-service":          &registry.TokenServiceError{Service: "https://10.0.0.5"},
 		"registry-unreachable":   agenttest.ErrorAt(t, "http://"+agenttest.ClosedAddr(t), 0),
+		"registry-storage":       redirected,
+		"old-format":             schema1,
 		"registry-error":         broken,
 		"registry-disk":          &causes.DiskFullError{Err: broken, Left: 4096},
 		"registry-deletes-not":   &registry.Error{Op: string(registry.OpDeleteTag), Repository: "team/app", Reference: "1", Status: 405, Code: "UNSUPPORTED", Message: "The operation is unsupported."},
