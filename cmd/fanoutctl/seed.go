@@ -5,13 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/seed"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func (a *app) seedCommand() *cobra.Command {
@@ -36,8 +41,9 @@ func (a *app) seedExportCommand() *cobra.Command {
 first. Connect to an agent of headquarters, or of another group above GROUP. The agent of GROUP must have
 connected to its parent once.
 
-After an interruption, run the same command again. If the disk is full, run it with the next disk and
---after for each earlier one. The exit code is 1 if the disk is full, or if something could not be read.`,
+After an interruption, run the same command again. It checks the files on the disk, and replaces damaged
+ones. If the disk is full, run it with the next disk and --after for each earlier one.
+The exit code is 1 if the disk is full, or if something could not be read.`,
 		Example: `  fanoutctl seed export --for hq/guangdong /mnt/disk1/seed
   fanoutctl seed export --for hq/guangdong --after /mnt/disk1/seed /mnt/disk2/seed`,
 		Args: args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
@@ -76,17 +82,22 @@ func (a *app) seedImportCommand() *cobra.Command {
 groups below it. The command names damaged and missing files, and ends with what must still come over the
 link or from another disk. Disks can be imported in any order.
 
-After an interruption, run the same command again. The exit code is 1 if the registry refused something.`,
+After an interruption, run the same command again. The exit code is 1 if the registry refused something,
+or if the disk was written for another group and this one needed nothing from it.`,
 		Example: `  fanoutctl seed import /mnt/disk/seed`,
 		Args:    args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			refused := false
-			_, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (doc view.Seed, err error) {
+			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (doc view.Seed, err error) {
 				doc, refused, err = job.Import(ctx)
 				return doc, err
 			})
 			if err == nil && refused {
 				return &exitError{code: exitFailed, text: "the registry refused some content", hint: "Fix the cause, and run the command again."}
+			}
+			if err == nil && doc.OtherGroup && doc.Copied.Blobs == 0 {
+				return &exitError{code: exitFailed, text: screen.Clean("this agent belongs to " + doc.ImportedAt + ", and the disk is for " +
+					strings.Join(doc.WrittenFor, ", ")), hint: "Run the import at an agent of that group, or name one with --server or --context."}
 			}
 			return err
 		},
@@ -115,7 +126,11 @@ func (a *app) runSeed(
 		p.show(0, float64(done)/float64(total), text, total-done)
 	}
 	err = a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Dir: dir, Progress: show})
+		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
+		if err != nil && status.Code(err) != codes.PermissionDenied { // a role for a group below is enough for an export
+			return err
+		}
+		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agent.GetGroup(), Dir: dir, Progress: show})
 		return err
 	})
 	if p != nil {

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -19,6 +20,11 @@ type Seed struct {
 	Dir           string `json:"dir"`
 	// Group is the group for which the disk is written; empty: this is an import.
 	Group string `json:"group,omitempty"`
+	// ImportedAt is the group that imported the disk, and WrittenFor has the groups that the disk names, if any.
+	ImportedAt string   `json:"importedAt,omitempty"`
+	WrittenFor []string `json:"writtenFor,omitempty"`
+	// OtherGroup means that ImportedAt is neither one of WrittenFor nor below one.
+	OtherGroup bool `json:"otherGroup,omitempty"`
 	// Copied was written to the disk, or imported from it.
 	Copied SeedBlobs `json:"copied"`
 	// Present was on the disk before an export.
@@ -28,6 +34,8 @@ type Seed struct {
 	// LeftRefs need the blobs of Left. A blob that several refs share counts for the newest one.
 	LeftRefs []string      `json:"leftRefs"`
 	Problems []SeedProblem `json:"problems"`
+	// Notes are sentences about what an export found on the disks, such as damaged files.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // SeedBlobs counts blobs.
@@ -56,12 +64,23 @@ func (s Seed) Text(Style) string {
 	if more := len(s.Problems) - maxSeedProblems; more > 0 {
 		say("... and %d more; -o json lists all.", more)
 	}
+	for _, note := range s.Notes[:min(len(s.Notes), maxSeedProblems)] {
+		say("%s", note)
+	}
+	if more := len(s.Notes) - maxSeedProblems; more > 0 {
+		say("... and %d more; -o json lists all.", more)
+	}
 	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 	if s.Group == "" {
-		say("Imported %s from %s.", s.Copied.text(), s.Dir)
+		say("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
+		if groups := strings.Join(s.WrittenFor, ", "); s.OtherGroup {
+			say("The disk was written for %s: it has to be imported there.", groups)
+		} else if groups != "" {
+			say("The disk was written for %s.", groups)
+		}
 		if s.Left.Blobs > 0 {
 			say("Still to come over the link, or from another disk: %s.", left)
-		} else if len(s.Problems) == 0 {
+		} else if len(s.Problems) == 0 && !s.OtherGroup {
 			say("No blob has to come over the link.")
 		}
 		return strings.Join(lines, "\n") + "\n"

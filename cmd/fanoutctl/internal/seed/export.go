@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"math"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -37,6 +38,8 @@ var (
 type Job struct {
 	Agent seedv1.SeedServiceClient
 	Dir   string
+	// Group is the agent's group. Only an import needs it.
+	Group string
 	// Progress is called with the bytes that are done, and all bytes to do.
 	Progress func(done, total int64)
 
@@ -64,6 +67,10 @@ func (j *Job) note(ref, blob, reason string) {
 	j.doc.Problems = append(j.doc.Problems, view.SeedProblem{Ref: ref, Blob: blob, Reason: reason})
 }
 
+func (j *Job) remark(format string, args ...any) {
+	j.doc.Notes = append(j.doc.Notes, fmt.Sprintf(format, args...))
+}
+
 // leave counts a blob that is left. The blobs of a ref must follow each other.
 func (j *Job) leave(ref string, size int64) {
 	count(&j.doc.Left, size)
@@ -88,56 +95,109 @@ func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeed
 
 // Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
 func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.Seed, error) {
+	group = strings.TrimRight(group, "/")
 	j.doc, j.room = newDoc(j.Dir, group), math.MaxInt64
-	elsewhere := map[string]bool{}
-	for _, name := range earlier {
-		found, err := inventoryOf(name)
-		if err != nil {
-			return j.doc, fmt.Errorf("--after: %w", err)
-		}
-		maps.Copy(elsewhere, found)
-	}
 	images, err := j.list(ctx, group)
 	if err != nil {
 		return j.doc, err
 	}
-	if err := j.create(); err != nil {
+	for _, name := range earlier {
+		if err := j.leaveOut(ctx, images, name); err != nil {
+			return j.doc, fmt.Errorf("--after: %w", err)
+		}
+	}
+	if err := j.create(ctx); err != nil {
 		return j.doc, err
 	}
 	defer j.disk.Close()
 	reserve := int64(512 << 10) // it is twice what is needed, so that a second run finds enough on a full disk
 	for _, image := range images {
 		reserve += 1024*int64(len(image.GetManifests())) + 160*int64(len(image.GetBlobs()))
-		had := len(image.GetBlobs())
-		image.Blobs = slices.DeleteFunc(image.Blobs, func(b *catalogv1.Descriptor) bool { return elsewhere[b.GetDigest()] })
-		if had > 0 && len(image.GetBlobs()) == 0 {
-			image.Manifests = nil
-		}
 		for _, b := range image.GetBlobs() {
 			j.total += b.GetSize()
 		}
 	}
-	err = j.reserve(reserve)
+	if err = j.label(group); err == nil {
+		err = j.reserve(reserve)
+	}
 	for _, image := range images {
 		if err == nil {
 			err = j.exportImage(ctx, image)
 		}
 	}
 	_ = j.disk.Remove(reserveFile) // if it stays, the next step says what is wrong
-	if described := j.disk.describe(images); err == nil {
-		if err = described; err == nil {
+	if described := j.disk.describe(ctx, images); err == nil {
+		if err = cmp.Or(described, ctx.Err()); err == nil {
 			err = j.disk.RemoveAll(tempDir)
 		}
 	}
 	return j.doc, err
 }
 
+// leaveOut removes from a list what an earlier disk has. name is its inventory, or its directory, whose files are checked.
+func (j *Job) leaveOut(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
+	var has func(*catalogv1.Descriptor) bool
+	if fi, err := os.Stat(name); err != nil {
+		return err
+	} else if fi.IsDir() {
+		disk, err := openLayout(name)
+		if err != nil {
+			return err
+		}
+		defer disk.Close()
+		if groups := disk.groups(); !serves(groups, j.doc.Group) {
+			j.remark("%s was written for %s. Its content is left out here, so %s needs that disk too.", name,
+				strings.Join(groups, ", "), j.doc.Group)
+		}
+		has = func(b *catalogv1.Descriptor) bool { return j.check(ctx, disk, b, func(int64) {}) }
+	} else {
+		found, err := readInventory(name)
+		if err != nil {
+			return err
+		}
+		has = func(b *catalogv1.Descriptor) bool { return found[b.GetDigest()] }
+	}
+	for _, image := range images {
+		had := len(image.GetBlobs())
+		if image.Blobs = slices.DeleteFunc(image.Blobs, has); had > 0 && len(image.GetBlobs()) == 0 {
+			image.Manifests = nil
+		}
+	}
+	return ctx.Err()
+}
+
+// check reports whether a disk has a blob with the right content, and names a file that is damaged.
+func (j *Job) check(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
+	ok := disk.intact(ctx, b, progress)
+	if _, err := disk.Stat(fileOf(b.GetDigest())); !ok && err == nil && ctx.Err() == nil {
+		j.remark("%s was damaged, so it counts as missing.", filepath.Join(disk.Name(), fileOf(b.GetDigest())))
+	}
+	return ok
+}
+
+// label adds a group to those that the disk is for.
+func (j *Job) label(group string) error {
+	groups := j.disk.groups()
+	if !serves(groups, group) {
+		j.remark("The disk also has content that was written for %s.", strings.Join(groups, ", "))
+	}
+	if slices.Contains(groups, group) {
+		return nil
+	}
+	err := j.disk.replace(groupsFile, []byte(strings.Join(append(groups, group), "\n")+"\n"))
+	if isFull(err) {
+		return nil // the export reports what does not fit
+	}
+	return err
+}
+
 // create makes the directory a layout, unless an earlier export has done that. It creates no parents, because a missing
 // one usually means that the disk is not mounted.
-func (j *Job) create() (err error) {
+func (j *Job) create(ctx context.Context) (err error) {
 	if err := os.Mkdir(j.Dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; check that the disk is mounted, and that you may write to it", err)
 	}
+	j.disk.verified = map[string]bool{}
 	if j.disk.Root, err = os.OpenRoot(j.Dir); err != nil {
 		return err
 	}
@@ -146,7 +206,7 @@ func (j *Job) create() (err error) {
 	if other == nil && own != nil {
 		err = fmt.Errorf("%s has an %s that fanoutctl did not write; use another directory", j.Dir, v1.ImageIndexFile)
 	} else if err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755)); err == nil && other != nil {
-		err = j.disk.describe(nil)
+		err = j.disk.describe(ctx, nil)
 	}
 	if err != nil {
 		j.disk.Close()
@@ -180,15 +240,25 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	}
 	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int { return cmp.Compare(a.GetSize(), b.GetSize()) })
 	var needed int64
-	for _, b := range image.GetBlobs() {
-		if !j.disk.has(b) {
-			needed += b.GetSize()
+	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
+		done := j.done
+		switch ok := j.check(ctx, j.disk, b, j.advance); {
+		case ok && i < len(image.GetBlobs()):
+			done += b.GetSize()
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case !ok:
+			_ = j.disk.Remove(fileOf(b.GetDigest())) // mostly there is none; otherwise its space is needed
+			if i < len(image.GetBlobs()) {
+				needed += b.GetSize()
+			}
 		}
+		j.done = done
 	}
 	full := needed > j.room
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: i >= len(image.GetBlobs())}
-		had, done := j.disk.has(b), j.done
+		had, done := j.disk.verified[b.GetDigest()], j.done
 		var err error
 		switch {
 		case had:
@@ -213,11 +283,28 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		default:
 			count(&j.doc.Copied, b.GetSize())
 		}
-		if j.done = done; !req.GetManifest() {
+		if j.done = done; !req.GetManifest() && !had {
 			j.advance(b.GetSize())
 		}
 	}
-	return nil
+	return j.exportWrapper(ctx, image)
+}
+
+// exportWrapper writes the index by which other programs find an image in Docker's format. An import does not need it.
+func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse) error {
+	list := image.GetManifests()
+	if !image.GetTagged() || len(list) == 0 || !j.disk.verified[list[len(list)-1].GetDigest()] {
+		return nil
+	}
+	w, content := j.disk.wrapper(list[len(list)-1])
+	if w == nil || j.disk.intact(ctx, w, func(int64) {}) {
+		return nil
+	}
+	err := j.disk.replace(fileOf(w.GetDigest()), content)
+	if j.disk.verified[w.GetDigest()] = err == nil; isFull(err) {
+		return nil
+	}
+	return err
 }
 
 // exportFile writes one file. It continues a partial file, and keeps that if the export is interrupted.
@@ -246,6 +333,7 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 		return errFull
 	case err == nil:
 		j.room -= size
+		j.disk.verified[req.GetDigest()] = true
 	}
 	return err
 }

@@ -23,6 +23,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 		return j.doc, false, err
 	}
 	defer j.disk.Close()
+	j.doc.ImportedAt, j.doc.WrittenFor = j.Group, j.disk.groups()
+	j.doc.OtherGroup = !serves(j.doc.WrittenFor, j.Group)
 	images, err := j.list(ctx, "")
 	if err != nil {
 		return j.doc, false, err

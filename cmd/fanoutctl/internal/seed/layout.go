@@ -1,8 +1,8 @@
 // Package seed writes the content that a group lacks to a disk, and gives the content of a disk to an agent.
 //
-// A disk is an OCI layout. A file in blobs gets its name only after it was verified and synced, so an export continues
-// with the names that are missing. index.json lists the images that are complete on this disk, for other programs. An
-// import does not read it: it opens the files that the agent asks for, and so it ignores all others.
+// A disk is an OCI layout. A file in blobs gets its name only after it was verified and synced, and an export reads
+// it again before it relies on it. index.json lists the images that are complete on this disk, for other programs.
+// An import does not read it: it opens the files that the agent asks for, and so it ignores all others.
 //
 // Disks are often exFAT or NTFS, so nothing here needs links, owners or permissions.
 package seed
@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -33,6 +34,9 @@ import (
 const (
 	// InventoryFile lists the digests that were written to a disk, one on each line.
 	InventoryFile = "fanout-blobs.txt"
+	// groupsFile lists the groups that a disk was written for, one on each line. Older disks have none.
+	groupsFile = "fanout-groups.txt"
+	maxGroups  = 64 << 10 // bytes of that file
 	// tempDir has the files that are not complete.
 	tempDir = ".fanout-partial"
 	// maxInventory bounds the size of an inventory. It is enough for three million blobs.
@@ -40,7 +44,10 @@ const (
 )
 
 // layout is the directory of an OCI layout. Symbolic links can't lead out of it.
-type layout struct{ *os.Root }
+type layout struct {
+	*os.Root
+	verified map[string]bool // by digest: whether the file has it
+}
 
 // fileOf returns the path of a blob in a layout.
 func fileOf(digest string) string {
@@ -51,6 +58,44 @@ func fileOf(digest string) string {
 func (l layout) has(b *catalogv1.Descriptor) bool {
 	fi, err := l.Stat(fileOf(b.GetDigest()))
 	return err == nil && fi.Mode().IsRegular() && fi.Size() == b.GetSize()
+}
+
+// intact reports whether a blob has a file with the right content. It reads each file once, and calls progress with the
+// bytes that it has read. After ctx has ended, no further file is intact.
+func (l layout) intact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
+	if ok, known := l.verified[b.GetDigest()]; known || !l.has(b) {
+		return ok
+	}
+	f, err := l.Open(fileOf(b.GetDigest()))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	hash := digests.New(b.GetDigest())
+	for err == nil && ctx.Err() == nil {
+		var n int64
+		n, err = io.CopyN(hash, f, maxRead)
+		progress(n)
+	}
+	l.verified[b.GetDigest()] = errors.Is(err, io.EOF) && digests.Sum(hash) == b.GetDigest()
+	return l.verified[b.GetDigest()]
+}
+
+// groups returns the groups that the disk was written for, as far as it says so.
+func (l layout) groups() []string {
+	if fi, err := l.Stat(groupsFile); err != nil || !fi.Mode().IsRegular() || fi.Size() > maxGroups {
+		return nil
+	}
+	data, _ := l.ReadFile(groupsFile)
+	return strings.Fields(textfile.Value(data))
+}
+
+// serves reports whether a disk for some groups is meant for a group: for one of them, or for a group below. Each may
+// be given by the last parts of its path. A disk that names no group is meant for any.
+func serves(groups []string, group string) bool {
+	return len(groups) == 0 || slices.ContainsFunc(groups, func(g string) bool {
+		return strings.Contains("/"+group+"/", "/"+g+"/") || strings.HasSuffix(g, "/"+group)
+	})
 }
 
 // digests returns the digests that have a file.
@@ -81,24 +126,7 @@ func openLayout(dir string) (layout, error) {
 		return layout{}, fmt.Errorf("%s is not an OCI layout: it has no directory %s; name the directory that 'fanoutctl seed export' "+
 			"wrote, and check that its disk is mounted", dir, v1.ImageBlobsDir)
 	}
-	return layout{root}, nil
-}
-
-// inventoryOf returns the digests on a disk, given its directory or its inventory.
-func inventoryOf(name string) (map[string]bool, error) {
-	fi, err := os.Stat(name)
-	if err != nil {
-		return nil, err
-	}
-	if !fi.IsDir() {
-		return readInventory(name)
-	}
-	l, err := openLayout(name)
-	if err != nil {
-		return nil, err
-	}
-	defer l.Close()
-	return l.digests()
+	return layout{root, map[string]bool{}}, nil
 }
 
 func readInventory(name string) (map[string]bool, error) {
@@ -121,7 +149,7 @@ func readInventory(name string) (map[string]bool, error) {
 }
 
 // describe writes the files that describe the blobs.
-func (l layout) describe(images []*seedv1.ListSeedResponse) error {
+func (l layout) describe(ctx context.Context, images []*seedv1.ListSeedResponse) error {
 	found, err := l.digests()
 	if err != nil {
 		return err
@@ -130,7 +158,7 @@ func (l layout) describe(images []*seedv1.ListSeedResponse) error {
 	for _, digest := range slices.Sorted(maps.Keys(found)) {
 		inventory = append(append(inventory, digest...), '\n')
 	}
-	index, err := json.Marshal(l.index(images))
+	index, err := json.Marshal(l.index(ctx, images))
 	if err != nil {
 		return err
 	}
@@ -142,19 +170,19 @@ func (l layout) describe(images []*seedv1.ListSeedResponse) error {
 }
 
 // index lists the images that are complete here. Of an index that is not, it lists the complete platforms.
-func (l layout) index(images []*seedv1.ListSeedResponse) v1.Index {
+func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1.Index {
 	index := v1.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{}}
 	for _, image := range images {
 		list, types := image.GetManifests(), map[string]string{}
 		for _, m := range list {
 			types[m.GetDigest()] = m.GetMediaType()
 		}
-		whole := len(list) > 0 && l.isComplete(list[len(list)-1], types) // the root is the last one
+		whole := len(list) > 0 && l.isComplete(ctx, list[len(list)-1], types) // the root is the last one
 		if whole {
 			list = list[len(list)-1:]
 		}
 		for _, m := range list {
-			if !whole && !l.isComplete(m, types) {
+			if !whole && !l.isComplete(ctx, m, types) {
 				continue
 			}
 			entry := v1.Descriptor{MediaType: m.GetMediaType(), Digest: digest.Digest(m.GetDigest()), Size: m.GetSize()}
@@ -162,25 +190,51 @@ func (l layout) index(images []*seedv1.ListSeedResponse) v1.Index {
 				entry.Annotations = map[string]string{v1.AnnotationRefName: image.GetRef()}
 			}
 			index.Manifests = append(index.Manifests, entry)
+			if w, _ := l.wrapper(m); w != nil && entry.Annotations != nil && l.verified[w.GetDigest()] {
+				entry.MediaType, entry.Digest, entry.Size = w.GetMediaType(), digest.Digest(w.GetDigest()), w.GetSize()
+				index.Manifests = append(index.Manifests, entry)
+			}
 		}
 	}
 	return index
 }
 
-// isComplete reports whether everything under a manifest has a file. types has the media types of manifests by
+// wrapper returns an OCI index with the image, or the images, of a manifest in Docker's format. It returns nil for other
+// manifests. skopeo ignores entries of index.json in that format, but reads them in an index, with their own digests.
+func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte) {
+	var index v1.Index
+	switch m.GetMediaType() {
+	case registry.MediaTypeDockerManifest:
+		index.Manifests = []v1.Descriptor{{MediaType: m.GetMediaType(), Digest: digest.Digest(m.GetDigest()), Size: m.GetSize()}}
+	case registry.MediaTypeDockerList:
+		if content, err := l.ReadFile(fileOf(m.GetDigest())); err != nil || json.Unmarshal(content, &index) != nil {
+			return nil, nil
+		}
+	default:
+		return nil, nil
+	}
+	index.SchemaVersion, index.MediaType = 2, v1.MediaTypeImageIndex
+	content, _ := json.Marshal(index) // it has only strings and numbers
+	return &catalogv1.Descriptor{MediaType: index.MediaType, Digest: registry.DigestOf(content), Size: int64(len(content))}, content
+}
+
+// isComplete reports whether everything under a manifest is intact. types has the media types of manifests by
 // their digests, since a manifest need not state its own.
-func (l layout) isComplete(root *catalogv1.Descriptor, types map[string]string) bool {
+func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, types map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
+		if !l.verified[digest] { // the export has looked at all manifests that it lists
+			return registry.Manifest{}, fs.ErrNotExist
+		}
 		content, err := l.ReadFile(fileOf(digest))
 		return registry.Manifest{MediaType: types[digest], Digest: digest, Content: content}, err
 	}
 	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, root)
-	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.has(b) })
+	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.intact(ctx, b, func(int64) {}) })
 }
 
 // replace writes a file of which a reader sees everything or nothing.
 func (l layout) replace(name string, data []byte) error {
-	temp := path.Join(tempDir, name)
+	temp := path.Join(tempDir, path.Base(name))
 	f, err := l.Create(temp)
 	if err != nil {
 		return err

@@ -346,11 +346,120 @@ func FuzzInventory(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		name := filepath.Join(t.TempDir(), InventoryFile)
 		must(t, os.WriteFile(name, data, 0o644))
-		found, _ := inventoryOf(name)
+		found, _ := readInventory(name)
 		for digest := range found {
 			if !digests.Valid(digest) {
 				t.Errorf("%q is read as a digest", digest)
 			}
 		}
 	})
+}
+
+// flip changes one bit of a file.
+func flip(t *testing.T, file string) {
+	t.Helper()
+	content, err := os.ReadFile(file)
+	must(t, err)
+	content[len(content)/2] ^= 1
+	must(t, os.WriteFile(file, content, 0o644))
+}
+
+// TestExport_ReplacesDamagedFiles: a file counts only with the right content, on this disk and on earlier ones.
+func TestExport_ReplacesDamagedFiles(t *testing.T) {
+	a, dir := newAgent("app/web:2", "app/web:1"), t.TempDir()
+	_, err := a.job(dir).Export(t.Context(), "hq/gd", nil)
+	must(t, err)
+	flip(t, filepath.Join(dir, fileOf(a.layer(0, 1))))
+	flip(t, filepath.Join(dir, fileOf(a.images[1].Manifest.Digest)))
+	for _, after := range [][]string{{dir}, nil} {
+		to := dir
+		if after != nil {
+			to = t.TempDir()
+		}
+		doc, err := a.job(to).Export(t.Context(), "hq/gd", after)
+		must(t, err)
+		text := doc.Text(view.Style{})
+		if doc.Copied != (view.SeedBlobs{Blobs: 1, Bytes: layerSize}) || len(doc.Problems) > 0 || !strings.Contains(text, digests.Hex(a.layer(0, 1))) {
+			t.Errorf("after %q: %s", after, text)
+		}
+	}
+	readable(t, dir, "app/web:2", "app/web:1")
+}
+
+// TestExport_DockerFormat: some programs ignore all entries of index.json that don't have a media type of the OCI.
+func TestExport_DockerFormat(t *testing.T) {
+	a, dir := newAgent("app/web:list", "app/web:image"), t.TempDir()
+	a.list = a.lacking()
+	list := registrytest.NewIndex(a.images[0].Manifest)
+	list.Content = bytes.Replace(list.Content, []byte(registry.MediaTypeOCIIndex), []byte(registry.MediaTypeDockerList), 1)
+	image := bytes.Replace(a.images[1].Manifest.Content, []byte(registry.MediaTypeOCIManifest), []byte(registry.MediaTypeDockerManifest), 1)
+	add := func(mediaType string, content []byte) *catalogv1.Descriptor {
+		a.content[registry.DigestOf(content)] = content
+		return &catalogv1.Descriptor{MediaType: mediaType, Digest: registry.DigestOf(content), Size: int64(len(content))}
+	}
+	a.list[0].Manifests = append(a.list[0].Manifests, add(registry.MediaTypeDockerList, list.Content))
+	a.list[1].Manifests = []*catalogv1.Descriptor{add(registry.MediaTypeDockerManifest, image)}
+	_, err := a.job(dir).Export(t.Context(), "hq/gd", nil)
+	must(t, err)
+	index, err := ocilayout.ImageIndexFromPath(dir)
+	must(t, err)
+	entries, err := index.IndexManifest()
+	must(t, err)
+	got := map[string][]string{}
+	for _, m := range entries.Manifests {
+		name, digest := m.Annotations["org.opencontainers.image.ref.name"], m.Digest
+		if m.MediaType == registry.MediaTypeOCIIndex {
+			inner, err := index.ImageIndex(m.Digest)
+			must(t, err)
+			children, err := inner.IndexManifest()
+			must(t, err)
+			digest = children.Manifests[0].Digest
+		}
+		got[name] = append(got[name], string(m.MediaType)+" "+digest.String())
+	}
+	want := map[string][]string{
+		"app/web:list": {registry.MediaTypeDockerList + " " + registry.DigestOf(list.Content),
+			registry.MediaTypeOCIIndex + " " + a.images[0].Manifest.Digest},
+		"app/web:image": {registry.MediaTypeDockerManifest + " " + registry.DigestOf(image),
+			registry.MediaTypeOCIIndex + " " + registry.DigestOf(image)},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("-want +got\n%s", diff)
+	}
+}
+
+// TestGroupOfDisk: exports and imports name the group that a disk was written for.
+func TestGroupOfDisk(t *testing.T) {
+	a, dir := newAgent("app/web:1"), t.TempDir()
+	_, err := a.job(dir).Export(t.Context(), "hq/gd/sz", nil)
+	must(t, err)
+	for group, other := range map[string]bool{"hq/gd": true, "hq/gd/fs": true, "hq/gd/sz": false, "hq/gd/sz/port": false} {
+		job := a.job(dir)
+		job.Group = group
+		doc, _, err := job.Import(t.Context())
+		if text := doc.Text(view.Style{}); err != nil || doc.OtherGroup != other || !strings.Contains(text, "written for hq/gd/sz") ||
+			strings.Contains(text, "No blob has to come") == other {
+			t.Errorf("the import at %s says %q, %v", group, text, err)
+		}
+	}
+	a.has = nil
+	for to, after := range map[string][]string{t.TempDir(): {dir}, dir: nil} {
+		doc, err := a.job(to).Export(t.Context(), "hq/hn", after)
+		if text := doc.Text(view.Style{}); err != nil || !strings.Contains(text, "hq/gd/sz") {
+			t.Errorf("an export after %q says %q, %v", after, text, err)
+		}
+	}
+}
+
+// TestImport_DiskWithoutGroup: a disk of version 0.3.0 does not say which group it is for.
+func TestImport_DiskWithoutGroup(t *testing.T) {
+	a, dir := newAgent("app/web:1"), t.TempDir()
+	_, err := a.job(dir).Export(t.Context(), "hq/gd/sz", nil)
+	must(t, errors.Join(err, os.Remove(filepath.Join(dir, groupsFile))))
+	job := a.job(dir)
+	job.Group = "hq/gd"
+	doc, _, err := job.Import(t.Context())
+	if err != nil || doc.OtherGroup || doc.Copied.Blobs != 3 || !strings.Contains(doc.Text(view.Style{}), "into hq/gd.") {
+		t.Errorf("got %+v, %v", doc, err)
+	}
 }
