@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"iter"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -107,21 +106,39 @@ var words = [minPairs]string{
 }
 
 // Mentioning yields the records that may have one of some digests anywhere, ordered by ref. It yields a few others, too.
-// It decodes only these, so a million records take a tenth of a second.
+// It decodes only these, so a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
-	var needles []string
+	wanted, needles := map[string]bool{}, map[string]bool{}
+	short := false // a digest is too short to be searched for
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
 		pairs, _ := hex.DecodeString(digits) // as shorten writes them
-		needles = append(needles, string(pairs))
+		wanted[digest], needles[string(pairs[:min(len(pairs), digestPairs)])] = true, true
+		short = short || len(pairs) < digestPairs
 	}
 	return s.records.opened(func(yield func(packed) bool) {
 		s.records.byRef.Scan(func(p packed) bool {
-			has := func(needle string) bool { return strings.Contains(string(p), needle) }
-			pin := p.has(flagMarked) && slices.Contains(digests, PinnedDigest(p.ref().Tag))
-			return !p.has(flagWhole) && !pin && !slices.ContainsFunc(needles, has) || yield(p)
+			pin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
+			return !short && !p.has(flagWhole) && !pin && !p.mentions(needles) || yield(p)
 		})
 	})
+}
+
+// digestPairs is the length of a SHA-256 digest in bytes.
+const digestPairs = 32
+
+// mentions reports whether a run of hexadecimal digits in the body begins with one of some needles of digestPairs bytes.
+func (p packed) mentions(needles map[string]bool) bool {
+	body := string(p[packedHeader+len(p.key()):])
+	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
+		n := int(body[i+1])
+		if body = body[i+2:]; n >= digestPairs && needles[body[:digestPairs]] {
+			return true
+		} else if n >= minPairs {
+			body = body[n:]
+		}
+	}
+	return false
 }
 
 // shorten appends any bytes to out in the short form.
