@@ -129,9 +129,9 @@ func TestPins_Life(t *testing.T) {
 		newer := a.push("team/app:1", image(100, 1))
 		a.push(pinTag("team/app", newer), image(100, 1)) // nobody publishes such a tag
 		a.quiet("team/app:1", newer)
-		running := "p.example:5000/mirror/app@" + part.Manifest.Digest
+		running, foreign := "p.example:5000/mirror/app@"+part.Manifest.Digest, image(100, 1).Manifest.Digest
 		b.pinIDs(10*time.Minute, map[string]string{running: "pinned", "hq.example/" + ref: "unchanged", bare: "skipped",
-			"registry.k8s.io/pause@" + bare: "skipped", "docker.io/team/app@" + bare: "skipped", "team/app:1": "failed",
+			"registry.k8s.io/pause@" + foreign: "skipped", "docker.io/team/app@" + foreign: "skipped", "team/app:1": "failed",
 			strings.TrimPrefix(bare, "sha256:"): "skipped"})
 		a.quiet("team/app@"+index, index)
 		time.Sleep(time.Minute)
@@ -156,7 +156,7 @@ func TestPins_Life(t *testing.T) {
 
 		official := a.push("library/nginx:1", image(100, 1))
 		a.quiet("library/nginx:1", official)
-		a.pinIDs(time.Minute, map[string]string{"nginx@" + official: "pinned", "quay.io/nginx@" + official: "skipped"})
+		a.pinIDs(time.Minute, map[string]string{"nginx@" + official: "pinned", "quay.io/nginx@" + foreign: "skipped"})
 	})
 }
 

@@ -27,7 +27,7 @@ func PinOf(r *adminv1.PublishResponse) Pin {
 // Text returns one line.
 func (p Pin) Text(Style) string {
 	name := p.Ref
-	if p.Revision == 0 {
+	if name == "" {
 		name = p.ImageID
 	}
 	line := pad(Clean(p.Outcome), 9) + "  " + Clean(name) + pinnedUntil(p.PinnedUntil)
