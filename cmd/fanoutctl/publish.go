@@ -12,6 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
@@ -46,10 +48,13 @@ With --existing, publish images that were in headquarters' registries before fan
 all of them, or those in repositories that match a PATTERN (see publish.repositories). If the
 command is interrupted, run it again to continue.
 
+REPOSITORY:TAG@DIGEST publishes the tag only if it has that digest, and fails if another push
+replaces it meanwhile. With --for or --file, it pins the digest instead.
+
 A REF of the form REPOSITORY@DIGEST pins that image: every site keeps it, whatever happens to its
 tags, until you unpublish it or the time of --for has passed. With --file, pin the image IDs that
-kubectl prints. Foreign images are reported and skipped. If an image fails, the others are still
-pinned, and the exit code is 1.
+kubectl prints, in each repository that has the digest and that you may publish. Foreign images are
+reported and skipped. If an image fails, the others are still pinned, and the exit code is 1.
 
 If TRACEPARENT is set, for example by a CI pipeline, the publish is recorded as part of that
 trace.
@@ -81,6 +86,9 @@ both cases.`,
 				ref, err := parseRef(arg)
 				if err != nil {
 					return err
+				}
+				if pins.time > 0 && hasTagAndDigest(ref) {
+					fmt.Fprintf(a.stderr, "%s: --for pins the digest; the tag is not published.\n", ref)
 				}
 				if !slices.Contains(refs, ref) {
 					refs = append(refs, ref)
@@ -120,7 +128,9 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 			g.Go(func() error {
 				defer published()
 				req := proto.CloneOf(options)
-				req.Ref = ref
+				if req.Ref = ref; hasTagAndDigest(ref) && req.GetPinFor() == nil {
+					req.Ref, req.ExactRef = "", ref
+				}
 				results[i] = a.publishOne(ctx, c, req, published, following,
 					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
 				if progress.board != nil {
@@ -184,7 +194,7 @@ var errNoSlot = errors.New("too many refs are followed")
 func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, done func(), slots slots,
 	update func(*adminv1.PublishResponse), note func(string),
 ) (p published) {
-	whole, ref, wait := ctx, req.GetRef(), req.GetWait()
+	whole, ref, wait := ctx, cmp.Or(req.GetRef(), req.GetExactRef()), req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
 		// Some time is reserved to ask which sites are missing.
 		left := time.Until(deadline)
@@ -222,6 +232,10 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			followed = true
 			err = once(ctx)
 		}
+		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // it finds no ref
+			return &advice.Problem{What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
+				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image."}
+		}
 		if err == nil && !p.last.GetDone() {
 			err = errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + ref)
 		}
@@ -236,7 +250,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		return p
 	}
 	if p.err == nil || errors.Is(p.err, errTimeout) {
-		p.sites, p.asOf = askWhere(whole, c, ref), time.Now()
+		p.sites, p.asOf = askWhere(whole, c, cmp.Or(p.last.GetRef(), ref)), time.Now()
 	}
 	return p
 }

@@ -242,3 +242,23 @@ func TestPublish_Interrupted(t *testing.T) {
 	}
 	errs.await(t, "Published images are still delivered to all sites.")
 }
+
+// TestPublish_TagWithDigest: an older agent would pin the digest and ignore the tag, so it must not get such a ref.
+func TestPublish_TagWithDigest(t *testing.T) {
+	older := onSocket(t, &fake{publish: func(r *publishRequest, s publishStream) error {
+		if r.GetRef() == "" {
+			return status.Error(codes.InvalidArgument, "the ref is empty")
+		}
+		return send(s, step(r, 2, true))
+	}})
+	if r := runCtl(t, "--server", older, "publish", "a:1@"+digestA); r.code != exitFailed || !strings.Contains(r.err, "too old") {
+		t.Errorf("%+v", r)
+	}
+	r := runCtl(t, "--server", older, "publish", "a:1@"+digestA, "--for", "1d")
+	if r.code != exitOK || !strings.Contains(r.err, "the tag is not published") {
+		t.Errorf("%+v", r)
+	}
+	if r := runCtl(t, "--server", older, "publish", "a@"+digestA); r.code != exitOK || !strings.Contains(r.out, "pinned without an end") {
+		t.Errorf("%+v", r)
+	}
+}

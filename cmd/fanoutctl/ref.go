@@ -40,6 +40,12 @@ func untaggedRef(text string) (ref string, tagged bool, err error) {
 	return p.String(), tagged || p.Page, nil
 }
 
+// hasTagAndDigest reports whether a ref has the form REPOSITORY:TAG@DIGEST.
+func hasTagAndDigest(ref string) bool {
+	p := pasted.Parse(ref)
+	return p.Tag != "" && p.Digest != ""
+}
+
 // where shows a ref at every site. Without a tag, it shows the tags of the repository.
 func (a *app) where(ctx context.Context, c *client.Client, ref string, tagged, watch bool, show func(texter) error) error {
 	req := &adminv1.WhereRequest{Ref: ref, Watch: watch}
@@ -73,10 +79,10 @@ func (a *app) where(ctx context.Context, c *client.Client, ref string, tagged, w
 	})
 }
 
-// findPushes lets headquarters look for new pushes to the repository of a name without a tag: the agent can't tell before
-// which tag is meant.
+// findPushes lets headquarters look for new pushes to the repository of a name with a digest or without a tag: the
+// agent can't tell before which tag is meant, or whether it has the digest.
 func findPushes(ctx context.Context, c *client.Client, ref string) {
-	if p := pasted.Parse(ref); p.Tag == "" && !p.Page && p.Whole() != "" {
+	if p := pasted.Parse(ref); (p.Tag == "" || p.Digest != "") && !p.Page && p.Whole() != "" {
 		tagsOf(ctx, c, p.Whole())
 	}
 }

@@ -317,6 +317,9 @@ func (d Contexts) Text(s Style) string {
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
 		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntil(p.PinnedUntil)
+	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
+		line += "  pinned without an end"
+	}
 	if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}

@@ -60,7 +60,7 @@ func (s *Server) Publish(
 			return stream.Send(p)
 		}
 	}
-	ref, err := overview.ParseRef(req.GetRef())
+	ref, err := refToPublish(req)
 	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
 		return err
 	}
@@ -70,7 +70,11 @@ func (s *Server) Publish(
 	if err := s.root().Sync(ctx); err != nil {
 		return err // what is here may have been replaced long ago
 	}
-	if catalog.PinnedDigest(ref.Tag) != "" {
+	want := wantedDigest(req)
+	if pinned := catalog.PinnedDigest(ref.Tag); pinned != "" {
+		if want != "" && want != pinned {
+			return overview.OtherDigest(ref, want, pinned)
+		}
 		return s.pin(req, ref, actor, stream)
 	}
 	if req.GetPinFor() != nil {
@@ -84,7 +88,7 @@ func (s *Server) Publish(
 		return overview.NotPublishable(ref)
 	}
 	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	rec, err := s.PublishHere(ctx, ref, actor)
+	rec, err := s.publishHere(ctx, ref, want, actor)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
@@ -95,14 +99,37 @@ func (s *Server) Publish(
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 
+// refToPublish returns the ref of a request, without the digest that it must have.
+func refToPublish(req *adminv1.PublishRequest) (catalog.Ref, error) {
+	if req.GetExactRef() == "" {
+		return overview.ParseRef(req.GetRef())
+	}
+	name, digest, _ := strings.Cut(req.GetExactRef(), "@")
+	if !registry.ValidDigest(digest) {
+		return catalog.Ref{}, status.Errorf(codes.InvalidArgument, "%q is not REPOSITORY:TAG@DIGEST", req.GetExactRef())
+	}
+	return overview.ParseRef(name)
+}
+
+// wantedDigest returns the digest that the tag of a request must have. It is empty if any will do.
+func wantedDigest(req *adminv1.PublishRequest) string {
+	_, digest, _ := strings.Cut(req.GetExactRef(), "@")
+	return digest
+}
+
 // PublishHere publishes what this site's registry has. It returns errNothingNew if that is published already.
 func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, actor string) (*catalogv1.Record, error) {
+	return s.publishHere(ctx, ref, "", actor)
+}
+
+// publishHere is PublishHere for the digest want, or for any if that is empty.
+func (s *Server) publishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
 	if s.Parts.Registry == nil {
 		return nil, errNothingNew
 	}
 	got, err := keeper.WhileChanged(ctx, s.Parts.Env, s.Parts.Node.DiskTrouble, func() (*catalogv1.Record,
 		error) {
-		return s.publishOnce(ctx, ref, actor)
+		return s.publishOnce(ctx, ref, want, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err
@@ -112,7 +139,7 @@ func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, actor string)
 
 // publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
 // published here, and this site would take its own change for a later push.
-func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, actor string) (*catalogv1.Record, error) {
+func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
 	release, err := s.Parts.Reserve(ctx, ref)
 	if err != nil {
 		return nil, err
@@ -143,11 +170,17 @@ func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, actor string)
 		return nil, causes.ErrChanged // an earlier push was published first
 	}
 	if rec != nil && !rec.GetDeleted() && !catalog.Expired(rec) && rec.GetTarget().GetDigest() == ours {
+		if want != "" && want != ours {
+			return nil, errNothingNew // another site may have the push
+		}
 		return rec, nil
 	}
 	v := reconcile.Merge(s.Parts.History.MergeInput(ref, rec, st, ours))
 	if v.Action == reconcile.Deliver || v.Action == reconcile.Conflict {
 		return nil, errNothingNew // the catalog is newer; another site may have a push
+	}
+	if want != "" && want != ours {
+		return nil, overview.OtherDigest(ref, want, ours)
 	}
 	return s.Parts.Publisher.Publish(ctx, ref, ours, rec, actor, observed)
 }
@@ -171,6 +204,7 @@ func (s *Server) publishElsewhere(
 	if peers.Forwarded(ctx) {
 		return notFound
 	}
+	want, older := wantedDigest(req), ""
 	for _, m := range s.otherMembers() {
 		conn, err := s.Parts.Dial(ctx, m.Addr)
 		if err != nil {
@@ -178,12 +212,17 @@ func (s *Server) publishElsewhere(
 		}
 		from, err := adminv1.NewAdminServiceClient(conn).Publish(peers.OnBehalf(ctx, actor), req)
 		err = forward.Relay(from, err, stream.Send)
-		if c := status.Code(err); c != codes.NotFound && c != codes.Unavailable {
+		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // it finds no ref
+			older = m.Site
+		} else if c != codes.NotFound && c != codes.Unavailable {
 			return err
 		}
 	}
 	if raw, rec := s.Parts.Desired.Record(ref); catalog.Expired(raw) {
 		return overview.Expired(ref)
+	} else if older != "" && catalog.TagDigest(rec) != want {
+		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
+			"digest; upgrade it, or publish %s without the digest", older, ref)
 	} else if rec != nil && !rec.GetDeleted() {
 		return s.followPublish(ctx, req, ref, rec, stream) // it is published already
 	}
@@ -195,6 +234,10 @@ func (s *Server) followPublish(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
+	want := wantedDigest(req)
+	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
+		return overview.OtherDigest(ref, want, has)
+	}
 	root, err := s.root().Find(ctx, rootCall{})
 	if err == nil && req.GetUrgent() {
 		rec, err = s.raise(ctx, rec)
@@ -202,7 +245,7 @@ func (s *Server) followPublish(
 	if err != nil {
 		return err
 	}
-	f := &publishFollower{parts: s.Parts, ref: ref, rec: rec, wait: req.GetWait(), send: stream.Send,
+	f := &publishFollower{parts: s.Parts, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
 		deliveredAt: map[string]*timestamppb.Timestamp{}}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if root != nil {
@@ -226,6 +269,7 @@ type publishFollower struct {
 	ref   catalog.Ref
 	rec   *catalogv1.Record // that is followed
 	wait  bool              // until it is everywhere
+	exact bool              // a later digest does not count
 	send  func(*adminv1.PublishResponse) error
 
 	last        *adminv1.PublishResponse
@@ -257,6 +301,10 @@ func (f *publishFollower) update(w *adminv1.WhereResponse) error {
 	}
 	p := f.parts.publishProgress(f.rec, w)
 	if superseded && w.GetDigest() != f.rec.GetTarget().GetDigest() {
+		if f.exact {
+			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
+				w.GetDigest(), w.GetRevision())
+		}
 		p.Message = joinNotes(p.GetMessage(),
 			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", w.GetDigest(), w.GetRevision()))
 	}

@@ -403,6 +403,9 @@ func (g *Guard) action(verb access.Verb, req any) access.Action {
 	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
 		a.Repositories = append(a.Repositories, repositoryOf(r.GetRef()))
 	}
+	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
+		a.Repositories = append(a.Repositories, repositoryOf(r.GetExactRef()))
+	}
 	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
 		a.Repositories = append(a.Repositories, repositoryOf(r.GetLook()))
 	}

@@ -108,6 +108,10 @@ func (g *Guard) subjects(req any) (out []string) {
 	if r, ok := req.(interface{ GetRef() string }); ok {
 		out = append(out, r.GetRef())
 	}
+	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
+		ref, _, _ := strings.Cut(r.GetExactRef(), "@")
+		out = append(out, ref)
+	}
 	if r, ok := req.(interface{ GetRefs() []string }); ok {
 		out = append(out, r.GetRefs()...)
 	}

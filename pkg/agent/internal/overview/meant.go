@@ -64,13 +64,22 @@ func (o *Overview) Understand(req any) error {
 	for _, f := range []struct {
 		field protoreflect.Name
 		mean  func(string) (string, error)
-	}{{"group", n.group}, {"ref", n.ref}, {"refs", n.ref}, {"repository", n.ref}} {
+	}{{"group", n.group}, {"ref", n.ref}, {"exact_ref", n.ref}, {"refs", n.ref}, {"repository", n.ref}} {
 		if err := replace(m.ProtoReflect(), f.field, f.mean); err != nil {
 			return err
 		}
 	}
 	var err error
 	switch r := req.(type) {
+	case *adminv1.PublishRequest:
+		// A tag with a digest is a pin only with a time. Otherwise it must not reach an older member as ref.
+		if p := pasted.Parse(r.GetRef()); p.Tag != "" && registry.ValidDigest(p.Digest) {
+			if r.GetPinFor() != nil {
+				r.Ref = catalog.PinRef(p.Whole(), p.Digest).String()
+			} else {
+				r.Ref, r.ExactRef = "", r.GetRef()
+			}
+		}
 	case *adminv1.DescribeRequest:
 		r.Name, err = n.any(r.GetName())
 	case *adminv1.EventsRequest:
@@ -143,7 +152,7 @@ func (n meaning) ref(text string) (string, error) {
 		return "", err
 	}
 	tag, digest := p.Tag, p.Digest
-	if n.use == enters && repository != "" && registry.ValidDigest(digest) {
+	if n.use == enters && repository != "" && tag == "" && registry.ValidDigest(digest) {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
 	if n.use != enters && registry.ValidDigest(digest) {
@@ -238,9 +247,14 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, ok := n.snap.Get(ref)
-		if shown := catalog.TagDigest(rec); ok && n.use != promotes && shown != digest {
-			return "", "", status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
-				ref, digests.Short(digest), cmp.Or(digests.Short(shown), "deleted"))
+		shown := cmp.Or(catalog.ShownBy(rec, n.o.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
+		switch {
+		case n.use == promotes: // it keeps the digest
+		case !ok:
+			return "", "", status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
+				"to see why, run 'fanoutctl where %[1]s'", ref)
+		case shown != digest && catalog.TagDigest(rec) != digest:
+			return "", "", OtherDigest(ref, digest, shown)
 		}
 		return repository, tag, nil
 	}
@@ -279,6 +293,12 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 		return ref.Repository, ref.Tag, err
 	}
 	return "", "", ambiguous(digests.Short(digest), found)
+}
+
+// OtherDigest is the error for a tag that does not have the digest with which it was named.
+func OtherDigest(ref catalog.Ref, named, has string) error {
+	return status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
+		ref, digests.Short(named), cmp.Or(digests.Short(has), "deleted"))
 }
 
 // remembers reports whether a tag has a digest somewhere, or had it.
