@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -46,13 +47,32 @@ func (s *scheduler) measure(m *sample, n int64) {
 	}
 }
 
+// measured returns the bytes per second that the link carries without limits, or 0. The caller holds the lock.
+func (s *scheduler) measured() int64 {
+	if time.Since(s.carriedAt) >= capacityLasts {
+		return 0
+	}
+	return s.carries
+}
+
+// linkRate is Fetcher.LinkRate. Until a large blob has crossed the link, the pacer's rate is all that is known.
+func (s *scheduler) linkRate() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	carries := cmp.Or(s.measured(), s.pacer.rate)
+	if s.configured.applies() {
+		return min(carries, int64(s.configured.Limit()))
+	}
+	return carries
+}
+
 // capacity returns the bytes per second that the link and its limits let pass for a rank, or 0 if that is not known.
 func (s *scheduler) capacity(r Rank) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	most := s.lowestLimit(r)
-	if time.Since(s.carriedAt) < capacityLasts {
-		most = min(most, rate.Limit(s.carries))
+	if carries := s.measured(); carries > 0 {
+		most = min(most, rate.Limit(carries))
 	}
 	if most == rate.Inf {
 		return 0

@@ -318,9 +318,9 @@ func (f *Fetcher) Reroute() {
 // Rate returns the bytes received per second, averaged over the last few seconds.
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
-// LinkRate returns the last measured rate of arriving content in bytes per second, or 0 if nothing has been
-// measured yet.
-func (f *Fetcher) LinkRate() int64 { return cmp.Or(f.link.linkRate(), f.meter.link()) }
+// LinkRate returns the bytes per second that the link from outside the group was measured to carry, whatever a budget
+// allows now. It returns 0 if nothing has been measured yet.
+func (f *Fetcher) LinkRate() int64 { return f.link.linkRate() }
 
 // Progress describes a flight.
 type Progress struct {

@@ -263,13 +263,6 @@ func (s *scheduler) isLong() bool {
 	return s.pacer.isLong()
 }
 
-// linkRate returns the bytes per second at which the link was last seen full, or 0.
-func (s *scheduler) linkRate() int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.pacer.rate
-}
-
 // lookedUp records how long the source has waited for its registry before its first answer.
 func (t *turn) lookedUp(took time.Duration) {
 	if t.paced {
