@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/demo"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -104,7 +105,7 @@ func synced(r *adminv1.TreeResponse) int {
 	n := 0
 	for _, g := range r.GetGroups() {
 		for _, m := range g.GetMembers() {
-			if m.GetState() == "synced" {
+			if states.OfSite(m) == states.Synced {
 				n++
 			}
 		}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -293,7 +294,7 @@ func (a *app) printPublished(ref string, p published) error {
 // missing counts the sites that don't have a ref although they subscribe to it.
 func missing(sites []view.Site) (n int) {
 	for _, s := range sites {
-		if s.State != "delivered" && s.State != "unsubscribed" {
+		if states.Ref(s.State).Missing() {
 			n++
 		}
 	}
@@ -324,17 +325,17 @@ func verdict(refs []string, results []published, wait bool) error {
 }
 
 func (p published) verdict(ref string, wait bool) (code int, text, hint string) {
-	t := tally{
-		total: int(p.last.GetSites()), delivered: int(p.last.GetDelivered()),
-		failed: int(p.last.GetFailed()), left: int(p.last.GetLeft()),
-	}
+	t := tally{Count: states.Count{
+		Sites: int(p.last.GetSites()), Delivered: int(p.last.GetDelivered()),
+		Failed: int(p.last.GetFailed()), Left: int(p.last.GetLeft()),
+	}}
 	if p.sites != nil {
 		t = tallyOf(*p.sites)
 	}
 	where := "To see the reason, run: fanoutctl where " + ref
-	some := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.last.GetRevision(), t.delivered, view.Plural(t.total, "site"))
+	some := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.last.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 	switch {
-	case p.err == nil && wait && t.delivered < t.total:
+	case p.err == nil && wait && !t.Complete():
 		return exitPartial, some + t.rest(), where
 	case p.err == nil:
 		return exitOK, "", ""
@@ -352,9 +353,9 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
 	case !wait:
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters", p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
-	case t.failed > 0 && t.delivered+t.failed+t.left+t.held+t.unpublished >= t.total:
+	case t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites:
 		return exitPartial, some + t.rest() + "; failed sites are retried", where
-	case t.total > 0 && t.delivered >= t.total:
+	case t.Sites > 0 && t.Delivered >= t.Sites:
 		return exitOK, "", "" // the last site was completed in the meantime
 	}
 	return exitTimeout, "timed out: " + some + "delivery to the others continues", where

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -75,9 +76,9 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 			sites, asOf := view.SitesOf(w.GetSites()), w.GetAsOf().AsTime().Truncate(time.Second)
 			doc.Sites, doc.AsOf = &sites, &asOf
 			t := tallyOf(sites)
-			p.show(0, share(t.delivered, t.total), view.PurgeSummary(sites), 0)
+			p.show(0, share(t.Delivered, t.Sites), view.PurgeSummary(sites), 0)
 			if slices.ContainsFunc(sites, func(s view.Site) bool {
-				return s.State != "unsubscribed" && (s.Purge == "" || s.Purge == view.PurgeWaits)
+				return states.Ref(s.State) != states.Unsubscribed && (s.Purge == "" || s.Purge == view.PurgeWaits)
 			}) {
 				return nil
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -117,11 +118,11 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		}
 		p := a.newProgress([]string{ref}, true)
 		last, err := a.awaitGone(ctx, c, cmp.Or(r.GetRef(), ref), r.GetRevision(), func(t tally) {
-			text := fmt.Sprintf("revision %d, deleted at %d of %s", r.GetRevision(), t.delivered, view.Plural(t.total, "site"))
-			if t.failed > 0 {
-				text += fmt.Sprintf(", %d failed", t.failed)
+			text := fmt.Sprintf("revision %d, deleted at %d of %s", r.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
+			if t.Failed > 0 {
+				text += fmt.Sprintf(", %d failed", t.Failed)
 			}
-			p.show(0, share(t.delivered, t.total), text, 0)
+			p.show(0, share(t.Delivered, t.Sites), text, 0)
 		}, func(text string) { p.note(0, text) })
 		p.close()
 		if last != nil {
@@ -156,7 +157,7 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 	}
 	shown := 0
 	for _, s := range *sites {
-		if s.Digest != "" && s.State != "unsubscribed" {
+		if s.Digest != "" && states.Ref(s.State) != states.Unsubscribed {
 			shown++
 		}
 	}

@@ -8,63 +8,40 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // tally counts the sites that subscribe to a ref by their state.
 type tally struct {
-	total, delivered, failed int
-	left                     int // someone changed the tag, and the configuration keeps it
-	held                     int // waiting for a wave, a freeze or a decision
-	expired                  int // that need not have it, since headquarters has deleted the tag
-	unpublished              int // with a newer push that is not published
+	states.Count
+	by map[states.Ref]int // nil if only the counts are known
 }
 
-func tallyOf(sites []view.Site) (t tally) {
+func tallyOf(sites []view.Site) tally {
+	t := tally{by: map[states.Ref]int{}}
 	for _, s := range sites {
-		switch s.State {
-		case "unsubscribed":
-			continue
-		case "delivered":
-			t.delivered++
-		case "failed":
-			t.failed++
-		case "drifted", "accepted":
-			t.left++
-		case "expired":
-			t.expired++
-		case "held":
-			t.held++
-		case "unpublished":
-			t.unpublished++
-		}
-		t.total++
+		t.Add(states.Ref(s.State))
+		t.by[states.Ref(s.State)]++
 	}
 	return t
 }
 
-// ended reports whether nothing more will happen without a user. Failed sites are retried.
-func (t tally) ended() bool { return t.delivered+t.left+t.held+t.expired+t.unpublished >= t.total }
-
 // rest describes the sites that are not delivered.
 func (t tally) rest() string {
 	var parts []string
-	if t.failed > 0 {
-		parts = append(parts, fmt.Sprintf("%d failed", t.failed))
+	say := func(n int, what string) {
+		if n > 0 {
+			parts = append(parts, fmt.Sprintf("%d %s", n, what))
+		}
 	}
-	if t.left > 0 {
-		parts = append(parts, fmt.Sprintf("%d kept a tag that someone changed there", t.left))
-	}
-	if t.held > 0 {
-		parts = append(parts, fmt.Sprintf("%d held by a wave, a freeze or a pending decision", t.held))
-	}
-	if t.expired > 0 {
-		parts = append(parts, fmt.Sprintf("%d won't get it, since headquarters has deleted the tag", t.expired))
-	}
-	if t.unpublished > 0 {
-		parts = append(parts, fmt.Sprintf("%d with a newer push that is not published", t.unpublished))
-	}
+	held, expired, unpublished := t.by[states.Held], t.by[states.Expired], t.by[states.Unpublished]
+	say(t.Failed, "failed")
+	say(t.Left-held-expired-unpublished, "kept a tag that someone changed there")
+	say(held, "held by a wave, a freeze or a pending decision")
+	say(expired, "won't get it, since headquarters has deleted the tag")
+	say(unpublished, "with a newer push that is not published")
 	if len(parts) == 0 {
 		return "the state of the others is unknown"
 	}
@@ -91,7 +68,7 @@ func (a *app) awaitGone(ctx context.Context, c *client.Client, ref string, revis
 			last = w
 			t := tallyOf(view.SitesOf(w.GetSites()))
 			show(t)
-			if t.ended() {
+			if t.Ended() {
 				return over
 			}
 			return nil
@@ -109,15 +86,15 @@ func (a *app) awaitGone(ctx context.Context, c *client.Client, ref string, revis
 func goneVerdict(ref string, r *adminv1.UnpublishResponse, last *adminv1.WhereResponse, err error) error {
 	t := tallyOf(view.SitesOf(last.GetSites()))
 	where := "To see the reason, run: fanoutctl where " + ref
-	some := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ", ref, r.GetRevision(), t.delivered, view.Plural(t.total, "site"))
+	some := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ", ref, r.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 	switch {
-	case err == nil && t.delivered >= t.total:
+	case err == nil && t.Complete():
 		return nil
 	case err == nil:
 		return &exitError{code: exitPartial, text: some + t.rest(), hint: where}
 	case errors.Is(err, errTimeout) && last == nil:
 		return &exitError{code: exitTimeout, text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, r.GetRevision()), hint: where}
-	case errors.Is(err, errTimeout) && t.failed > 0 && t.delivered+t.failed+t.left+t.held+t.unpublished >= t.total:
+	case errors.Is(err, errTimeout) && t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites:
 		return &exitError{code: exitPartial, text: some + t.rest() + "; failed sites are retried", hint: where}
 	case errors.Is(err, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + some + "deletion at the others continues", hint: where}

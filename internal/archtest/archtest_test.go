@@ -55,6 +55,7 @@ var rank = map[string]int{
 	"pkg/agent/internal/admin":     20,
 	"pkg/agent/internal/readers":   21,
 	"pkg/agent/internal/pins":      19,
+	"pkg/agent/internal/status":    14,
 }
 
 // onlyIn lists imports that only some packages may use. Tests may import anything.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 )
@@ -141,7 +142,7 @@ func (a *Agent) checks() map[string]string {
 func (a *Agent) hasReported() bool {
 	if !a.reported.Load() && a.health.Started() {
 		h := a.Node.SiteHealth(a.Config.Site)
-		a.reported.Store(h.GetState() != "unknown" && !h.GetStarting())
+		a.reported.Store(states.OfSite(h) != states.SiteUnknown && !h.GetStarting())
 	}
 	return a.reported.Load()
 }

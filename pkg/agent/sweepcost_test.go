@@ -147,7 +147,7 @@ func startSweeping(t testing.TB, registry, existing string) *Agent {
 	return a
 }
 
-func states(t testing.TB, a *Agent) map[string]store.RefState {
+func storedStates(t testing.TB, a *Agent) map[string]store.RefState {
 	t.Helper()
 	out := map[string]store.RefState{}
 	if err := a.Store.RefStates(func(ref string, st store.RefState) bool { out[ref] = st; return true }); err != nil {
@@ -160,7 +160,7 @@ func states(t testing.TB, a *Agent) map[string]store.RefState {
 func waitIdle(t testing.TB, a *Agent, refs int) {
 	t.Helper()
 	<-a.Checks.FirstSweep()
-	until(t, "all refs are published", func() bool { return a.Node.Catalog().Len() == refs && len(states(t, a)) == refs && a.Queue.Idle() })
+	until(t, "all refs are published", func() bool { return a.Node.Catalog().Len() == refs && len(storedStates(t, a)) == refs && a.Queue.Idle() })
 	// Its own records cause more work.
 	seen := a.Node.Catalog().Position().GetRevision()
 	until(t, "all records are processed", func() bool { _, revision := a.refs.AllPending(); return revision == seen && a.Queue.Idle() })
@@ -179,7 +179,7 @@ func (c *counting) sweep(t testing.TB, a *Agent, urgent bool) {
 // tag and for each of a number of indexes.
 func (c *counting) unchanged(t testing.TB, a *Agent, refs, repos, indexes int) {
 	t.Helper()
-	before := states(t, a)
+	before := storedStates(t, a)
 	c.sweep(t, a, false)
 	want := map[string]int{"HEAD manifests": refs + indexes, "GET tags": repos, "GET _catalog": 1}
 	for kind, n := range c.kinds {
@@ -187,7 +187,7 @@ func (c *counting) unchanged(t testing.TB, a *Agent, refs, repos, indexes int) {
 			t.Errorf("a sweep of %d unchanged refs: %d times %s, want %d", refs, n, kind, want[kind])
 		}
 	}
-	for ref, st := range states(t, a) {
+	for ref, st := range storedStates(t, a) {
 		if !reflect.DeepEqual(st, before[ref]) {
 			t.Errorf("%s: its state was written again", ref)
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -316,9 +317,9 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 		switch {
 		case w.GetForeignEpoch():
 			a.foreignEpoch = w.GetPosition().GetEpoch()
-			a.state, a.reason = "degraded", a.l.n.foreignEpochReason(w)
+			a.state, a.reason = string(states.Degraded), a.l.n.foreignEpochReason(w)
 		case fallback:
-			a.state, a.reason = "degraded",
+			a.state, a.reason = string(states.Degraded),
 				"attached to the fallback parent "+w.GetGroup()+": no parent answers"
 		}
 	})

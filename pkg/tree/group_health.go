@@ -9,6 +9,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
@@ -69,18 +70,13 @@ func (l *leadership) forwardHealth() {
 	}
 }
 
-// severity orders states. A group has the state of its worst site.
-var severity = map[string]int{"synced": 1, "syncing": 2, "behind": 3, health.Unknown: 4, "degraded": 5,
-	"conflict":         6,
-	health.Unreachable: 7}
-
 // groupHealth returns this root's report on its own group.
 func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	n := l.n
 	h := &treev1.GroupHealth{
 		Group: n.cfg.Group, Parent: l.attach.parent(), Root: n.cfg.Site, Term: l.raft.CurrentTerm(),
 		Position: snap.Position(),
-		Labels:   snap.Settings().GetLabels(), State: "synced", Carrier: l.roster.Load().GetCarrier(),
+		Labels:   snap.Settings().GetLabels(), State: string(states.Synced), Carrier: l.roster.Load().GetCarrier(),
 		Demand: n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
 		KeepRule:      snap.KeepRule(),
 		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.cfg.FallbackParents,
@@ -97,14 +93,14 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		if site == nil {
 			state, reason = health.Unknown, fmt.Sprintf("no report yet since %s became root", n.cfg.Site)
 		}
-		if severity[state] > severity[h.State] {
+		if states.Site(state).Worse(states.OfSite(h)) {
 			h.State, h.Reason = state, s.Site+": "+reason
 		}
 	}
 	// What concerns the whole group is reported here alone, so no site's reason hides it: sites have lines of
 	// their own.
 	own := func(state, reason string) {
-		if worse := severity[state] > severity[h.State]; worse || severity[state] >= severity["degraded"] {
+		if worse := states.Site(state).Worse(states.OfSite(h)); worse || states.Site(state).Worse(states.SiteUnknown) {
 			h.Reason = reason
 			if worse {
 				h.State = state
@@ -113,10 +109,10 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	}
 	own(l.attach.status())
 	if why := n.Withheld(); why != "" {
-		own("degraded", why)
+		own(string(states.Degraded), why)
 	}
 	if split := l.roster.Load().GetSplit(); split != "" {
-		own("degraded", split)
+		own(string(states.Degraded), split)
 	}
 	if h.Reason == "" {
 		h.Reason = l.redundancyWarning()

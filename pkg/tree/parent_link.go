@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
@@ -57,7 +58,7 @@ type attachClient struct {
 func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{l: l}
 	if !l.n.cfg.headquarters() {
-		a.state, a.reason, a.detached = "behind", "attaching to the parent", time.Now()
+		a.state, a.reason, a.detached = string(states.Behind), "attaching to the parent", time.Now()
 	}
 	return a
 }
@@ -153,7 +154,7 @@ func (a *attachClient) noteDetached(err error) {
 			a.detached = time.Now()
 		}
 		if a.group, a.foreignEpoch, a.cutOff, a.unpublished = "", "", nil, nil; !errors.Is(err, errAgain) {
-			a.state, a.reason = "degraded", message.Shorten(errNotAttached.Error()+": "+why)
+			a.state, a.reason = string(states.Degraded), message.Shorten(errNotAttached.Error()+": "+why)
 		}
 	})
 	if !errors.Is(err, errAgain) {
@@ -209,7 +210,7 @@ func (a *attachClient) checkParentBehind(w *treev1.Welcome, parent *catalogv1.Po
 	switch {
 	case is && state == "":
 		a.set(func() {
-			a.state, a.reason = "behind", fmt.Sprintf("%s%s is at revision %d", behind, w.GetGroup(),
+			a.state, a.reason = string(states.Behind), fmt.Sprintf("%s%s is at revision %d", behind, w.GetGroup(),
 				parent.GetRevision())
 		})
 	case was && !is:

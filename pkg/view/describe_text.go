@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // described writes lines with a name and a value, and sections with a heading.
@@ -93,7 +94,7 @@ func (d Describe) writeGroup(b *described) {
 	switch {
 	case g.Parent != "":
 		attached := "Attached to"
-		if away := g.State == "unreachable" || g.State == "unknown"; away && !g.Answers {
+		if g.State != "" && states.Site(g.State).Silent() && !g.Answers {
 			attached = "Was attached to"
 		}
 		b.line(attached, g.Parent)
@@ -271,7 +272,7 @@ func (d Describe) writeSite(b *described) {
 
 // nothingPending explains an empty list of pending refs.
 func (m Member) nothingPending() string {
-	silent := m.State == "unreachable" || m.State == "unknown" || m.State == ""
+	silent := states.Site(m.State).Silent()
 	switch {
 	case unheard(m.State, m.Revision):
 		return "Unknown: the site has not reported yet."

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // Unpublish is the document of `unpublish`.
@@ -75,11 +77,11 @@ func (u Unpublish) Text(s Style) string {
 // deliveredAt counts the sites that match the catalog, and all sites that subscribe to the ref.
 func deliveredAt(sites []Site) (delivered, total int) {
 	for _, x := range sites {
-		if x.State == "unsubscribed" {
+		if states.Ref(x.State) == states.Unsubscribed {
 			continue
 		}
 		total++
-		if x.State == "delivered" {
+		if states.Ref(x.State) == states.Delivered {
 			delivered++
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -67,7 +68,7 @@ type PreflightSite struct {
 
 // ready reports whether no problem is known that prevents the site from receiving the release.
 func (p PreflightSite) ready() bool {
-	well := p.State == "synced" || p.State == "syncing" || p.State == "witness"
+	well := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
 	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.bad)
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -141,7 +142,7 @@ func (r Rollout) sitesReport() reportTable {
 	}
 	for _, s := range r.Sites {
 		if s.Got != nil {
-			t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, "delivered", cmp.Or(release[s.Ref], "none"), stamp(s.Got),
+			t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, string(states.Delivered), cmp.Or(release[s.Ref], "none"), stamp(s.Got),
 				"until it was rolled back"})
 		}
 		t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason})

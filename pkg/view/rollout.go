@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -255,7 +256,7 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 			if refs := slices.Concat(doc.Refs, doc.Unchanged); i < len(refs) {
 				line.Ref = refs[i].Ref
 			}
-			if line.Time == nil && line.State == "delivered" {
+			if line.Time == nil && states.Ref(line.State) == states.Delivered {
 				line.Time = shownSince(r, s.GetGroup(), i, line.Digest)
 			}
 			doc.Sites = append(doc.Sites, line)
@@ -308,7 +309,7 @@ func takenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem, before string, x
 		got = x.GetGot()
 	}
 	if got != nil && (at.IsZero() || got.AsTime().Before(at.Truncate(time.Second))) { // archived receipts have whole seconds
-		line.State, line.Digest, line.Want = "delivered", it.GetTarget().GetDigest(), it.GetTarget().GetDigest()
+		line.State, line.Digest, line.Want = string(states.Delivered), it.GetTarget().GetDigest(), it.GetTarget().GetDigest()
 		line.Time, line.Reason = moment(got), "until rollout "+by+" took it over"
 		return line
 	}
@@ -333,7 +334,7 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	if n := slices.IndexFunc(g.GetReceipts(), func(x *catalogv1.RolloutReceipt) bool { return x.GetSite() == s.GetSite() }); n >= 0 {
 		x = g.GetReceipts()[n]
 	}
-	unsubscribed := now.GetState() == "unsubscribed" // also if the site keeps only newer tags
+	unsubscribed := states.Of(now) == states.Unsubscribed // also if the site keeps only newer tags
 	line = RolloutSite{Site: s.GetSite(), Group: s.GetGroup(), Ref: it.GetRepository() + ":" + it.GetTag()}
 	_, taken := catalog.TakenOver(r, it)
 	switch {
@@ -342,7 +343,7 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	case it.GetSupersededBy() != "" && !it.GetShared() && (x == nil || !taken.IsZero() || x.GetBack()): // else it came after the end
 		return takenOver(r, it, g.GetBefore()[i], x, line), true
 	case x != nil:
-		line.State, line.Digest = "delivered", it.GetTarget().GetDigest()
+		line.State, line.Digest = string(states.Delivered), it.GetTarget().GetDigest()
 		line.Time = moment(x.GetAt())
 		switch {
 		case x.GetBack() && it.GetShared(): // the other refs went back
@@ -354,7 +355,7 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 		line.Want = line.Digest
 		// Otherwise the tag changed since, or has to change again.
 		return line, over || unsubscribed ||
-			now.GetDigest() == line.Digest && slices.Contains([]string{"delivered", "held", "accepted"}, now.GetState())
+			now.GetDigest() == line.Digest && states.Of(now).Is(states.Delivered, states.Held, states.Accepted)
 	}
 	done := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
 	asked := g.GetPhase() == catalog.GroupFailed || g.GetPhase() == catalog.GroupRunning
@@ -381,7 +382,7 @@ func receiptsOfOthers(r *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out [
 			}
 			gone := &adminv1.RolloutSite{Site: x.GetSite(), Group: g.GetGroup()}
 			for range r.GetItems() {
-				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: "unknown"})
+				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
 			}
 			for i := range gone.GetRefs() {
 				if line, ok := receiptOf(r, gone, i); ok {

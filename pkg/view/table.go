@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/cheggaaa/pb/v3"
+
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // Style describes how a text is shown.
@@ -40,14 +42,15 @@ func (s Style) paint(code, text string) string {
 
 // stateColor returns the color for a state of a site or ref. The name of the state is always shown too.
 func stateColor(state string) string {
-	switch state {
-	case "synced", "delivered", Purged:
+	switch ref, site := states.Ref(state), states.Site(state); {
+	case site == states.Synced, ref.Is(states.Delivered, Purged):
 		return green
-	case "syncing", "delivering", PurgeAwaitsGC:
+	case site == states.Syncing, ref.Is(states.Delivering, PurgeAwaitsGC):
 		return cyan
-	case "behind", "waiting", "held":
+	case site == states.Behind, ref.Is(states.Waiting, states.Held):
 		return yellow
-	case "degraded", "conflict", "failed", "drifted", "unpublished", "unreachable", PurgeKept, PurgeRefused, PurgeTooOld:
+	case site.Worse(states.SiteUnknown),
+		ref.Is(states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld):
 		return red
 	default: // witness, unsubscribed, unknown, and states of newer agents
 		return dim

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // Text returns the state of the ref at each site, or the tags if no tag was given.
@@ -35,7 +36,7 @@ func (w Where) Text(s Style) string {
 	}
 	var todo todos
 	for _, x := range slices.Concat(shown, hidden) {
-		if x.State != "unpublished" { // it is shown with the push
+		if states.Ref(x.State) != states.Unpublished { // it is shown with the push
 			todo.add(x.Site, x.Mend)
 		}
 	}
@@ -65,35 +66,35 @@ func fewWaiting(shown, hidden []Site) (fewer, more []Site) {
 
 // sitesText lists the sites that are shown, and counts the others.
 func (w Where) sitesText(s Style, shown, hidden []Site) string {
-	var states []string
+	var folded []string
 	for _, x := range hidden {
-		states = append(states, cmp.Or(x.Purge, x.State))
+		folded = append(folded, cmp.Or(x.Purge, x.State))
 	}
 	if len(shown) == 0 && len(hidden) > 0 {
-		return foldedText("site", states, false)
+		return foldedText("site", folded, false)
 	}
-	return SitesText(s, shown, w.AsOf) + foldedText("site", states, true)
+	return SitesText(s, shown, w.AsOf) + foldedText("site", folded, true)
 }
 
 func (x Site) concern() concern {
-	switch cmp.Or(x.Purge, x.State) {
-	case "failed", "drifted", "unpublished", PurgeKept, PurgeRefused, PurgeTooOld:
+	switch states.Ref(cmp.Or(x.Purge, x.State)) {
+	case states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld:
 		return concernFailed
-	case "delivering":
+	case states.Delivering:
 		if x.Attempts > 0 {
 			return concernWarning
 		}
 		return concernBusy
-	case "held", "accepted", PurgeAwaitsGC:
+	case states.Held, states.Accepted, PurgeAwaitsGC:
 		return concernIdle
-	case "delivered":
+	case states.Delivered:
 		if x.Reason != "" {
 			return concernIdle
 		}
 		return concernNone
-	case "unsubscribed", Purged:
+	case states.Unsubscribed, Purged:
 		return concernNone
-	case "waiting": // often for a site that is unknown or has failed, so those come first
+	case states.Waiting: // often for a site that is unknown or has failed, so those come first
 		return concernWaiting
 	}
 	return concernUnknown
@@ -105,7 +106,7 @@ func unconfirmedText(s Style, sites []Site) string {
 	asked := false
 	for _, x := range sites {
 		asked = asked || x.Confirmed
-		if !x.Confirmed && (x.State == "delivered" || x.State == "held") {
+		if !x.Confirmed && (states.Ref(x.State) == states.Delivered || states.Ref(x.State) == states.Held) {
 			names = append(names, x.Site)
 		}
 	}
@@ -125,9 +126,9 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 	}
 	for _, x := range sites {
 		digest := digests.Short(x.Digest)
-		if next := cmp.Or(x.Held, x.Want); next != "" && next != x.Digest && x.State != "unpublished" {
+		if next := cmp.Or(x.Held, x.Want); next != "" && next != x.Digest && states.Ref(x.State) != states.Unpublished {
 			none := "none"
-			if x.State == "unknown" {
+			if states.Ref(x.State) == states.Unknown {
 				none = "?"
 			}
 			digest = cmp.Or(digest, none) + " → " + digests.Short(next)
@@ -171,7 +172,7 @@ func (x Site) why(now *time.Time) string {
 		return strings.Join(more, ", ")
 	}
 	text := told + " (" + strings.Join(more, ", ") + ")"
-	if x.State == "delivering" {
+	if states.Ref(x.State) == states.Delivering {
 		return "previous attempt: " + text // another attempt is in progress
 	}
 	return text

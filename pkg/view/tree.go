@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // Picture is a Tree with the options for its text. As a document, it is the whole tree.
@@ -142,11 +144,11 @@ func (p Picture) well(m Member) bool {
 }
 
 func goesWell(state string, lagSeconds float64) bool {
-	switch state {
-	case "synced", "witness", "syncing":
+	switch states.Site(state) {
+	case states.Synced, states.Witness, states.Syncing:
 		return true
 	}
-	return state == "behind" && lagSeconds < calm.Seconds()
+	return states.Site(state) == states.Behind && lagSeconds < calm.Seconds()
 }
 
 func (p Picture) allWell(all []placed) bool {
@@ -232,7 +234,7 @@ func (p Picture) groupRow(at placed) []cell {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
 	reason := g.Reason
-	if g.State == "unreachable" && g.Answers { // a group has the state of its worst site
+	if states.Site(g.State) == states.Unreachable && g.Answers { // a group has the state of its worst site
 		reason = strings.TrimSuffix("root "+g.Root+" answers; "+reason, "; ")
 	}
 	for _, m := range g.Members { // the reason is shown with the site
@@ -246,7 +248,7 @@ func (p Picture) groupRow(at placed) []cell {
 
 // unheard reports whether a group or site has never reported, so that its revision is unknown and not 0.
 func unheard(state string, revision uint64) bool {
-	return revision == 0 && (state == "unknown" || state == "unreachable" || state == "")
+	return revision == 0 && states.Site(state).Silent()
 }
 
 func (p Picture) memberRow(at placed, m Member) []cell {
@@ -257,7 +259,7 @@ func (p Picture) memberRow(at placed, m Member) []cell {
 	if m.Site == g.Carrier && g.Carrier != g.Root {
 		name += " (carrier)"
 	}
-	if m.RegistryType == "none" && m.State != "witness" {
+	if m.RegistryType == "none" && states.Site(m.State) != states.Witness {
 		name += " (witness)"
 	}
 	lag := ""

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/states"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
@@ -61,7 +62,7 @@ func (u Unpublished) text(now *time.Time) string {
 
 // why returns the reason and the next attempt.
 func (u Unpublished) why(now *time.Time) string {
-	return Site{State: "unpublished", Reason: cmp.Or(u.Summary, u.Reason), Attempts: u.Attempts, NextAttempt: u.NextAttempt}.why(now)
+	return Site{State: string(states.Unpublished), Reason: cmp.Or(u.Summary, u.Reason), Attempts: u.Attempts, NextAttempt: u.NextAttempt}.why(now)
 }
 
 // unpublishedText lists the unpublished pushes of a ref. It omits the reason if the table of sites has it.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -160,7 +161,7 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	x := r.GetRollouts()[0]
 	for i, it := range slices.Concat(x.GetItems(), x.GetUnchanged()) {
 		if slices.ContainsFunc(r.GetSites(), func(s *adminv1.RolloutSite) bool {
-			return i < len(s.GetRefs()) && !slices.Contains([]string{"unsubscribed", "unknown"}, s.GetRefs()[i].GetState()) &&
+			return i < len(s.GetRefs()) && !states.Of(s.GetRefs()[i]).Is(states.Unsubscribed, states.Unknown) &&
 				s.GetRefs()[i].GetWant() != it.GetTarget().GetDigest() && had(x, s.GetGroup(), i)
 		}) {
 			refs = append(refs, it.GetRepository()+":"+it.GetTag())

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -141,14 +142,14 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, last bool) {
 		at = "revision " + count(h.Revision)
 	}
 	mark, color := "·", stateColor(h.State)
-	switch h.State {
-	case "delivered":
+	switch states.Ref(h.State) {
+	case states.Delivered:
 		mark = "✓"
-	case "failed", "drifted", "unpublished":
+	case states.Failed, states.Drifted, states.Unpublished:
 		mark = "✗"
-	case "delivering", "waiting":
+	case states.Delivering, states.Waiting:
 		mark = "…"
-	case "held":
+	case states.Held:
 		mark = "⏸"
 	}
 	fmt.Fprintf(b, "%s %s  %s  %s\n", s.paint(color, mark), s.paint(bold, Clean(who)), s.paint(color, Clean(h.State)), at)
@@ -199,7 +200,7 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 			add("deltas saved %s", Bytes(r.BytesSaved))
 		}
 	}
-	if h.State != "delivered" && h.Summary != "" && !h.onlyAway() {
+	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.onlyAway() {
 		add("%s", h.Summary)
 	}
 	if h.Reason != "" && h.Summary == "" && !h.onlyAway() { // otherwise it is the full error

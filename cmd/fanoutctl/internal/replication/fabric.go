@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -44,7 +45,7 @@ func isBelow(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
 func inShadowMode(m view.Member) bool { return m.Mode != "" }
 
-func unreachable(m view.Member) bool { return m.State == "unreachable" }
+func unreachable(m view.Member) bool { return states.Site(m.State) == states.Unreachable }
 
 // takenOver returns the names of the takeovers that a site reports.
 func takenOver(m view.Member) []string {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
@@ -81,17 +82,17 @@ func (r *review) checkSites() {
 
 // doubt returns why the report of a site can't be relied on, or "" if it can.
 func doubt(m view.Member) string {
-	switch m.State {
-	case "unreachable":
+	switch states.Site(m.State) {
+	case states.Unreachable:
 		since := ""
 		if m.LastContact != nil {
 			since = " since " + m.LastContact.UTC().Format(time.DateTime+"Z")
 		}
 		return m.Site + " does not answer" + since +
 			": it may show other images than it has reported, and nobody would deliver there"
-	case "unknown":
+	case states.SiteUnknown:
 		return m.Site + " has not reported yet what it shows"
-	case "degraded":
+	case states.Degraded:
 		const fix = ". To fix it, "
 		return strings.TrimSuffix(m.Site+" is degraded: "+m.Reason+fix+m.Mend, fix)
 	}

@@ -13,6 +13,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -159,9 +160,9 @@ func (s *Server) Members(ctx context.Context, req *adminv1.MembersRequest) (*adm
 
 // members returns the members by name, including those that were added and have not joined yet.
 func (p *Parts) members() []*adminv1.MemberInfo {
-	states := map[string]string{}
+	reported := map[string]string{}
 	for _, h := range p.Node.Health().Sites {
-		states[h.GetSite()] = h.GetState()
+		reported[h.GetSite()] = h.GetState()
 	}
 	known := map[string]*catalogv1.Member{}
 	for _, m := range p.Node.Catalog().Members() {
@@ -170,14 +171,14 @@ func (p *Parts) members() []*adminv1.MemberInfo {
 	var out []*adminv1.MemberInfo
 	for _, server := range p.Node.Servers() {
 		info := &adminv1.MemberInfo{Site: server.Site, Id: server.ID, Voter: server.Voter, RaftAddress: server.Addr,
-			Role: "follower", State: "unreachable"}
+			Role: "follower", State: string(states.Unreachable)}
 		if server.Leader {
 			info.Role = "root"
 		}
 		if m := known[server.Site]; m != nil {
 			info.FabricAddress, info.RegistryType, info.Level = m.GetFabricAddress(), m.GetRegistryType(), m.GetLevel()
 		}
-		if state := states[server.Site]; state != "" {
+		if state := reported[server.Site]; state != "" {
 			info.State = state
 		}
 		out = append(out, info)

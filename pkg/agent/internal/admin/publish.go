@@ -18,13 +18,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -293,7 +293,7 @@ func (f *publishFollower) update(w *adminv1.WhereResponse) error {
 			w.GetRevision())
 	}
 	for _, site := range w.GetSites() {
-		if site.GetState() != "delivered" {
+		if states.Of(site) != states.Delivered {
 			delete(f.deliveredAt, site.GetSite())
 		} else if f.deliveredAt[site.GetSite()] == nil {
 			f.deliveredAt[site.GetSite()] = w.GetAsOf()
@@ -312,7 +312,7 @@ func (f *publishFollower) update(w *adminv1.WhereResponse) error {
 	if p.GetDone() && f.wait {
 		p.Where = w.GetSites()
 		for _, site := range p.GetWhere() {
-			if site.GetState() == "delivered" && site.GetSince() == nil {
+			if states.Of(site) == states.Delivered && site.GetSince() == nil {
 				site.Since = f.deliveredAt[site.GetSite()]
 			}
 		}
@@ -337,28 +337,21 @@ func samePublish(x, y *adminv1.PublishResponse) bool {
 // publishProgress counts the sites in the status of a ref.
 func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse) *adminv1.PublishResponse {
 	out := &adminv1.PublishResponse{Ref: w.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
+	var count states.Count
 	copies := map[string]bool{} // by storage at headquarters that can have the content: whether it has it
 	for _, s := range w.GetSites() {
-		if s.GetState() == "unsubscribed" {
+		if states.Of(s) == states.Unsubscribed {
 			continue
 		}
-		out.Sites++
+		count.Add(states.Of(s))
 		out.BytesLeft += s.GetBytesLeft()
-		left := false
-		switch s.GetState() {
-		case "delivered":
-			out.Delivered++
-		case "failed":
-			out.Failed++
-		case "drifted", "accepted", "held", "expired", refs.Unpublished: // nothing more will happen there
-			out.Left++
-			left = true
-		}
-		if s.GetGroup() == p.Config.Group && !left {
+		if s.GetGroup() == p.Config.Group && !states.Of(s).Left() {
 			storage := p.Desired.Storage(s.GetSite())
-			copies[storage] = copies[storage] || s.GetState() == "delivered"
+			copies[storage] = copies[storage] || states.Of(s) == states.Delivered
 		}
 	}
+	out.Sites, out.Delivered = uint32(count.Sites), uint32(count.Delivered)
+	out.Failed, out.Left = uint32(count.Failed), uint32(count.Left)
 	for _, has := range copies {
 		if has {
 			out.Copies++

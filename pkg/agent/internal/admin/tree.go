@@ -10,17 +10,14 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // maxPendingShown bounds the refs in one answer of Pending.
@@ -88,7 +85,7 @@ func (s *Server) Pending(
 			}
 			for refs := s.Parts.pendingRefs(req.GetSite(), limit); ; {
 				n := min(len(refs), maxPendingShown)
-				p := s.Parts.describePending(req.GetSite(), refs[:n])
+				p := s.Parts.Overview.Pending(req.GetSite(), refs[:n])
 				if p == nil {
 					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
 						req.GetSite())
@@ -103,7 +100,7 @@ func (s *Server) Pending(
 
 // PendingAt returns refs that a site does not show as it should, or nil if the site is not known.
 func (p *Parts) PendingAt(site string) *adminv1.PendingResponse {
-	return p.describePending(site, p.pendingRefs(site, maxPendingShown))
+	return p.Overview.Pending(site, p.pendingRefs(site, maxPendingShown))
 }
 
 // pendingRefs returns at most limit refs that are pending at a site, sorted.
@@ -113,36 +110,6 @@ func (p *Parts) pendingRefs(site string, limit int) []catalog.Ref {
 		return cmp.Or(cmp.Compare(x.Repository, y.Repository), cmp.Compare(x.Tag, y.Tag))
 	})
 	return refs
-}
-
-// describePending returns those of some refs that are still pending at a site, or nil if the site is not known.
-func (p *Parts) describePending(site string, refs []catalog.Ref) *adminv1.PendingResponse {
-	view := p.Node.Health(refs...)
-	h := overview.FindSite(view, site)
-	if h == nil {
-		return nil
-	}
-	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.Now(),
-		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
-	for _, ref := range refs {
-		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
-		switch rec, ok := p.Node.Catalog().Get(ref); {
-		case ok:
-			at = p.Overview.SiteRef(view, h, ref, rec)
-		case tree.Unpublished(pending): // a first push has no record yet
-			overview.FillReported(at, pending)
-		default:
-			continue
-		}
-		if at.GetState() == "unsubscribed" && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
-			overview.FillReported(at, pending)
-		}
-		if s := at.GetState(); s != "delivered" && s != "unsubscribed" && s != "expired" || pending.GetReferrers() {
-			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
-				Trouble: pending.GetTrouble()})
-		}
-	}
-	return out
 }
 
 // Images implements adminv1.AdminServiceServer.

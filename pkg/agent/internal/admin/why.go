@@ -16,6 +16,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -72,8 +73,8 @@ func (p *Parts) WhyWithoutRoot(
 		if !p.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
-			resp.Hops[0].State, resp.Hops[0].Trouble = "unknown", starting
-			resp.State, resp.Cause, resp.Mend = "unknown", causes.CauseNoRoot, fix
+			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
+			resp.State, resp.Cause, resp.Mend = string(states.Unknown), causes.CauseNoRoot, fix
 			resp.Answer = fmt.Sprintf("it is not known whether %s should be at %s: %s.", ref, site,
 				starting.GetSummary())
 		}
@@ -89,9 +90,9 @@ func (p *Parts) WhyWithoutRoot(
 	}
 	unknown := causes.New(causes.CauseNoRoot, "only the root of "+p.Config.Group+" would know", fix)
 	for _, g := range p.Why.Route(view, sh.GetGroup())[1:] {
-		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: "unknown", Trouble: unknown})
+		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
 	}
-	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: "unknown",
+	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
 		Trouble: unknown})
 	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
 	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
@@ -165,7 +166,7 @@ func (s *Server) hops(
 		}
 		hops = withSite(hops, d.ReportedHop(view, route[len(route)-1], sh.GetSite(), ref, raw))
 	}
-	if raw != nil && s.Parts.Overview.SiteRef(view, sh, ref, raw).GetState() == "unsubscribed" {
+	if raw != nil && states.Of(s.Parts.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
 		reported(0)
 		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(route, ref)
 		return hops, nil
@@ -215,14 +216,14 @@ func (p *Parts) fillUnknown(
 ) []*adminv1.WhyHop {
 	for i, h := range hops {
 		at := slices.IndexFunc(route, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
-		if h.GetLive() || h.GetState() != "unknown" || at < 0 || raw == nil {
+		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || raw == nil {
 			continue
 		}
 		site := ""
 		if i == len(hops)-1 {
 			site = sh.GetSite()
 		}
-		if known := p.Why.ReportedHop(view, route[at], site, ref, raw); known.GetState() != "unknown" {
+		if known := p.Why.ReportedHop(view, route[at], site, ref, raw); states.Of(known) != states.Unknown {
 			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}

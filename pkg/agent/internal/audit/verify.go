@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -184,9 +185,9 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {
 			switch p := v.site.Refs.Pending(catalog.RefOf(raw)); {
 			case p.GetDigest() != f.shown:
-			case p.GetState() == "held":
+			case states.Of(p) == states.Held:
 				f.diffs, f.held = nil, true
-			case p.GetState() == "accepted":
+			case states.Of(p) == states.Accepted:
 				f.diffs[0].Accepted = true
 				f.diffs[0].Reason += "; " + p.GetTrouble().GetSummary()
 			}

@@ -14,9 +14,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// FastLink is the capacity of a link whose own is not known, in bits per second. Estimates are then lower bounds.
-const FastLink = 1e12
-
 // Limits finds the limits on the way of content, as far as one group knows them.
 type Limits struct {
 	snap   *catalog.Snapshot

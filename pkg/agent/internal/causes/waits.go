@@ -236,3 +236,16 @@ func Withheld(parent string) *treev1.Trouble {
 	return New(CauseWithheld, parent+" passes on nothing new that headquarters signed",
 		"check the agents of "+parent+", trust.key at headquarters, and the clocks")
 }
+
+// Cloned is the problem of a site that two agents claim to be. reason names them.
+func Cloned(reason string) *treev1.Trouble {
+	return New(CauseCloned, reason, "stop the agent that is the copy; if it should be another site, "+
+		"let it join under a new name with an empty dataDir")
+}
+
+// OtherHistory is the problem of a group whose catalog is not in the history of the one here.
+func OtherHistory(group string) *treev1.Trouble {
+	return New(CauseForeign,
+		group+" has the catalog of another history, so it is not known here what its sites show",
+		"if this is the right headquarters, run fanoutctl epoch accept at an agent of "+group+"; see docs/operations.md")
+}

@@ -54,6 +54,11 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg}, nil
 }
 
+// At returns a view of one snapshot, for questions about a group and those below it.
+func At(snap *catalog.Snapshot, group string) *View {
+	return &View{Catalog: func() *catalog.Snapshot { return snap }, config: &config.Config{Group: group}}
+}
+
 // BeforeRecent returns the revision after which records are checked after a start, however many there are.
 func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
 	head := snap.Position().GetRevision()
@@ -75,6 +80,15 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
 	}
 	return v.kept.Has(ref)
+}
+
+// SubscribedAt reports whether a group subscribes to a repository, and may read it, as far as this site knows.
+func (v *View) SubscribedAt(group, repository string) bool {
+	if group == v.config.Group {
+		return true
+	}
+	g, ok := v.Catalog().Group(group)
+	return !ok || catalog.MatchScope(g.GetDemand(), repository)
 }
 
 // KeptAt is Keeps for any group, as far as this site knows.

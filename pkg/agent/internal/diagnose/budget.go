@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -19,11 +20,11 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 	last := hops[len(hops)-1]
 	lacks := func(group string) bool {
 		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {
-			return h.GetGroup() == group && (h.GetState() == "delivered" || h.GetState() == "held")
+			return h.GetGroup() == group && states.Of(h).HasContent()
 		})
 	}
-	fetches := last.GetState() == "delivering" && last.GetBytesLeft() > 0 ||
-		last.GetState() == "waiting" && last.GetTrouble() == nil
+	fetches := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0 ||
+		states.Of(last) == states.Waiting && last.GetTrouble() == nil
 	if !fetches || catalog.Tombstone(raw) || !lacks(last.GetGroup()) {
 		return
 	}

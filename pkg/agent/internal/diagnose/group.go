@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
@@ -70,7 +71,7 @@ func (d *Doctor) checkClones() (checks []Check) {
 	delete(reasons, "")
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
 		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there",
-			overview.Cloned(reason).GetMend()))
+			causes.Cloned(reason).GetMend()))
 	}
 	return checks
 }
@@ -92,7 +93,7 @@ func (d *Doctor) checkEpoch() Check {
 	if len(other) == 0 {
 		return ok(name, "no other history of the catalog is known here")
 	}
-	t := overview.OtherHistory(other[0])
+	t := causes.OtherHistory(other[0])
 	if len(other) > 1 {
 		t.Summary += "; so have " + phrase.Count(len(other)-1, "other group")
 	}
@@ -126,7 +127,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 	var down []string // as the root knows it; another member knows only itself
 	for _, h := range d.Node.Health().Sites {
-		if voters[h.GetSite()] && h.GetState() == "unreachable" {
+		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
 			down = append(down, h.GetSite())
 		}
 	}

@@ -16,12 +16,14 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/trust"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -32,7 +34,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	back := w.Overview.NewestBack(raw)
 	for _, h := range resp.GetHops() {
 		h.Want = raw.GetRevision()
-		h.Trouble = overview.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
+		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
 		w.addWave(h, raw)
 		if w.Config.Headquarters() {
 			if len(raw.GetReleases()) > 0 {
@@ -58,9 +60,11 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		return w.Overview.Refused(site)
 	}
 	w.compareShown(resp, raw)
-	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h.GetCloned() && last.GetState() != "witness" &&
-		last.GetState() != "unsubscribed" { // whichever agent has answered
-		last.State, last.Digest, last.Reason, last.Trouble = "unknown", "", h.GetReason(), overview.Cloned(h.GetReason())
+	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h != nil && states.Of(last) != states.NoRegistry {
+		if at := w.Overview.Fabric(view).At(h, catalog.RefOf(raw), raw); at.Cause == status.Cloned { // whichever agent has answered
+			s := at.SiteRef()
+			last.State, last.Digest, last.Reason, last.Trouble = s.GetState(), "", s.GetReason(), s.GetTrouble()
+		}
 	}
 	w.addBudget(resp, raw, view.Groups)
 	v.judge()
@@ -74,7 +78,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 // the answer already says what the purge waits for.
 func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
 	r := v.response
-	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && r.GetState() != "delivered" {
+	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && states.Of(r) != states.Delivered {
 		return
 	}
 	text := fmt.Sprintf("%s is purged, but still at %s: %s.", r.GetRef(), r.GetSite(),
@@ -98,19 +102,19 @@ func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
 	last := resp.GetHops()[len(resp.GetHops())-1]
 	now, _ := w.Node.Catalog().Get(catalog.RefOf(raw))
 	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
-		last.GetState() == "delivered" && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
-		w.showsOther(last)
+		states.Of(last) == states.Delivered && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
+		w.showsOther(last, raw)
 	}
 }
 
 // showsOther sets the state of a site that shows another image than headquarters published. Until it has the record, that
 // is the image before.
-func (w *Why) showsOther(h *adminv1.WhyHop) {
+func (w *Why) showsOther(h *adminv1.WhyHop, raw *catalogv1.Record) {
 	if h.GetRevision() < h.GetWant() {
 		waitForRecord(h)
 		return
 	}
-	h.State, h.Trouble = "drifted", w.Overview.OtherImage(h.GetSite(), h.GetGroup(), h.GetDigest())
+	w.confirm(h, raw, catalog.ShownBy(raw, h.GetGroup()), trust.Receipt{Revision: h.GetRevision(), Digest: h.GetDigest()})
 }
 
 // addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.
@@ -215,12 +219,12 @@ func (v *verdict) last() *adminv1.WhyHop {
 // answer returns a sentence and the fix.
 func (v *verdict) answer(last *adminv1.WhyHop) (string, string) {
 	ref, site, t := v.response.GetRef(), v.response.GetSite(), last.GetTrouble()
-	switch last.GetState() {
-	case "witness":
+	switch states.Of(last) {
+	case states.NoRegistry:
 		return v.because(fmt.Sprintf("%s is a witness: it has no registry, so nothing is delivered to it.", site), t)
-	case "unsubscribed", "expired":
+	case states.Unsubscribed, states.Expired:
 		return v.because(fmt.Sprintf("%s is not delivered to %s: %s.", ref, site, t.GetSummary()), t)
-	case "unknown":
+	case states.Unknown:
 		if s, above := v.silentGroup(); s != "" {
 			return v.because(fmt.Sprintf("%s: %s.", v.unknown(), s), above)
 		}
@@ -229,21 +233,21 @@ func (v *verdict) answer(last *adminv1.WhyHop) (string, string) {
 	if s, cause := v.recordStuck(); s != "" {
 		return v.because(fmt.Sprintf("%s: %s.", v.missing(), s), cause)
 	}
-	switch last.GetState() {
-	case refs.Unpublished:
+	switch states.Of(last) {
+	case states.Unpublished:
 		push := &treev1.PendingRef{Site: site, Digest: last.GetDigest(), Since: last.GetSince(), Trouble: t,
 			Reason: last.GetReason()}
 		return v.because(overview.DescribePush(push)+v.attempts(last)+".", t)
-	case "delivered":
+	case states.Delivered:
 		return v.delivered(last)
-	case "held", "drifted", "accepted":
+	case states.Held, states.Drifted, states.Accepted:
 		return v.because(fmt.Sprintf("%s: %s.", v.missing(), t.GetSummary()), t)
-	case "failed":
+	case states.Failed:
 		if s, above := v.contentStuck(); s != "" && overview.IsSourceProblem(t) {
 			return v.because(fmt.Sprintf("%s: %s.", v.missing(), s), above)
 		}
 		return v.because(fmt.Sprintf("%s: %s%s.", v.missing(), t.GetSummary(), v.attempts(last)), t)
-	case "delivering":
+	case states.Delivering:
 		return v.delivering(last)
 	}
 	if s, above := v.silentGroup(); s != "" && t.GetCause() == causes.CauseUnreachable {
@@ -316,7 +320,7 @@ func (v *verdict) recordStuck() (string, *treev1.Trouble) {
 		case h.GetDetachedSince() != nil:
 			return detached(h)
 		case foreign && h.GetLive():
-			t := overview.OtherHistory(who)
+			t := causes.OtherHistory(who)
 			return who + " has the catalog of another epoch", t
 		case h.GetAway() != "" && h.GetLastContact() == nil:
 			return fmt.Sprintf("it is not known whether its record has reached %s", who), t
@@ -354,7 +358,7 @@ func (v *verdict) contentStuck() (string, *treev1.Trouble) {
 		switch {
 		case h.GetDetachedSince() != nil:
 			return detached(h)
-		case h.GetSiteAway() && (h.GetState() == "delivered" || h.GetState() == "held"):
+		case h.GetSiteAway() && states.Of(h).HasContent():
 			t := v.onlySource(h.GetSite())
 			return t.GetSummary(), t
 		case h.GetSiteAway() && !last: // others of the group answer
@@ -364,7 +368,7 @@ func (v *verdict) contentStuck() (string, *treev1.Trouble) {
 				text += " since " + overview.FormatTime(h.GetLastContact())
 			}
 			return text, v.unreachableGroup(h)
-		case !last && h.GetState() == "failed" && overview.IsSourceProblem(h.GetTrouble()):
+		case !last && states.Of(h) == states.Failed && overview.IsSourceProblem(h.GetTrouble()):
 			return h.GetTrouble().GetSummary(), h.GetTrouble()
 		}
 	}

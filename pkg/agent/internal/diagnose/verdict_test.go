@@ -9,11 +9,13 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -151,9 +153,9 @@ func TestVerdict(t *testing.T) {
 		}},
 		{"changed-just-now", func(_, _, sz *adminv1.WhyHop) {
 			sz.Digest = "sha256:" + strings.Repeat("2", 64)
-			sz.Reason = overview.DescribeChange(sz.Digest)
+			sz.Reason = status.DescribeChange(sz.Digest)
 		}},
-		{"lost-just-now", func(_, _, sz *adminv1.WhyHop) { sz.Digest, sz.Reason = "", overview.DescribeChange("") }},
+		{"lost-just-now", func(_, _, sz *adminv1.WhyHop) { sz.Digest, sz.Reason = "", status.DescribeChange("") }},
 		{"deleted-at-headquarters", func(_, _, sz *adminv1.WhyHop) {
 			missing(sz, "drifted", (&causes.Explainer{Config: &config.Config{Group: "hq"}}).ExplainDrift(ref, ""))
 		}},
@@ -192,10 +194,11 @@ func judged(ref catalog.Ref, deleted bool, change func(hq, gd, sz *adminv1.WhyHo
 func TestShowsOther(t *testing.T) {
 	t.Parallel()
 	d := doctorOf(agenttest.City())
-	w := &Why{Overview: overview.New(overview.Deps{Config: d.Config, Desired: d.Desired})}
+	w := &Why{Config: d.Config}
+	raw := &catalogv1.Record{Revision: 7, Target: &catalogv1.Descriptor{Digest: "sha256:2"}}
 	for revision, want := range map[uint64]string{6: "waiting", 7: "drifted"} {
 		h := &adminv1.WhyHop{Group: "hq/gd", Site: "gd-a", State: "delivered", Digest: "sha256:1", Revision: revision, Want: 7}
-		if w.showsOther(h); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {
+		if w.showsOther(h, raw); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {
 			t.Errorf("at revision %d: %v", revision, h)
 		}
 	}

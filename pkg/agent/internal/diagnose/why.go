@@ -16,18 +16,21 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // Why finds out what keeps a ref from a site. The answer is a list of hops: one for each group on the route from the
@@ -76,7 +79,7 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 	for at := group; at != "" && len(out) < maxRoute; {
 		g := byPath[at]
 		if g == nil {
-			g = &treev1.GroupHealth{Group: at, State: "unknown", Reason: "no report yet"}
+			g = &treev1.GroupHealth{Group: at, State: string(states.SiteUnknown), Reason: "no report yet"}
 		}
 		out = append(out, g)
 		if at == w.Config.Group {
@@ -103,59 +106,89 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
 		h.Parent = roster.Parent
 	}
-	raw, rec := w.Desired.Record(ref)
-	p := w.Refs.ToDo(ref)
-	switch {
-	case w.Registry == nil:
-		h.State, h.Trouble = "witness", causes.Witness()
-	case p == nil && !catalog.Tombstone(raw) && w.Desired.MayLack(w.Config.Site, raw):
-		w.compareRegistry(ctx, h, ref, rec)
-	case raw == nil, p == nil && !w.processed(ref, raw, rec):
-		w.waitHere(h)
-	case p != nil:
-		setPending(h, p)
+	if w.Registry == nil {
+		h.State, h.Trouble = string(states.NoRegistry), causes.Witness()
+		return h
+	}
+	raw, _ := w.Desired.Record(ref)
+	switch v := w.setOwn(h, ref, raw); {
+	case v.Pending != nil:
 		for _, f := range source.Transfers(w.Fetches()) {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				h.Blob = source.BlobProgress(f)
 			}
 		}
 		w.addRegistryProblem(h, ref)
-	default:
-		w.compareRegistry(ctx, h, ref, rec)
+	case status.Confirmable(v.SiteRef()):
+		w.compareRegistry(ctx, h, ref, raw, v)
 	}
 	return h
 }
 
-// compareRegistry sets what this site's registry has of a ref that counts as delivered.
-func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, rec *catalogv1.Record) {
-	if !catalog.Tombstone(rec) && !w.Desired.Keeps(ref) {
-		h.State, h.Trouble = "unsubscribed", w.whyNotKept(w.Config.Group, ref)
-		return
+// setOwn sets the state of a ref at this site, by the report that the site would send now.
+func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record) status.Verdict {
+	if raw == nil {
+		w.waitHere(h)
+		return status.Verdict{}
 	}
-	h.State, h.Digest = "delivered", catalog.TagDigest(rec)
-	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil &&
-		st.Receipt.Digest == h.GetDigest() {
-		h.Receipt = &adminv1.Receipt{At: words.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
-			BytesSaved: st.Receipt.Saved, Sources: st.Receipt.Sources}
+	report := w.Refs.Covered()
+	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
+		report = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
 	}
+	report.Site, report.Group, report.State = w.Config.Site, w.Config.Group, string(states.Synced)
+	v := w.Overview.Fabric(w.Node.Health()).With(status.Report{Site: report, Pending: w.Refs.ToDo(ref)}, ref, raw)
+	s := v.SiteRef()
+	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
+	switch {
+	case v.Pending != nil:
+		setPending(h, v.Pending)
+	case v.State == states.Unsubscribed:
+		h.Trouble = w.whyNotKept(w.Config.Group, ref)
+	case v.State == states.Held:
+		h.Trouble = causes.Held(raw)
+	case v.State.Is(states.Waiting, states.Unknown):
+		w.waitHere(h)
+	}
+	return v
+}
+
+// compareRegistry corrects the state of a ref that this site should show, by what its registry has.
+func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	shown, err := w.Registry.Observe(ctx, ref)
-	switch {
-	case err != nil:
+	if err != nil {
 		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), words.Error(err)
-	case (shown == "" || shown != h.GetDigest()) && w.Desired.MayLack(w.Config.Site, rec):
-		h.State, h.Digest, h.Receipt, h.Trouble = "expired", shown, nil, causes.Expired(ref, catalog.Optional(rec))
-		if raw, _ := w.Desired.Record(ref); catalog.Tombstone(raw) {
-			h.Trouble.Mend = "" // there is nothing to undo
-		}
-	case shown != h.GetDigest():
-		h.Digest, h.Reason = shown, overview.DescribeChange(shown)
+	} else {
+		w.confirm(h, raw, v.Digest, trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: shown})
+	}
+	if err == nil && shown != v.Want && states.Of(h) != states.Expired {
 		w.Compare(ref)
-	case shown != "":
+	}
+	if states.Of(h) != states.Delivered {
+		return
+	}
+	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == v.Want {
+		h.Receipt = &adminv1.Receipt{At: words.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
+			BytesSaved: st.Receipt.Saved, Sources: st.Receipt.Sources}
+	}
+	if shown != "" && shown == v.Want {
 		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
 			return w.ReadManifest(ctx, ref.Repository, shown)
 		})
+	}
+}
+
+// confirm is status.Confirm for a hop whose site was expected to show a digest.
+func (w *Why) confirm(h *adminv1.WhyHop, raw *catalogv1.Record, expected string, r trust.Receipt) {
+	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), State: h.GetState(), Trouble: h.GetTrouble(),
+		Digest: expected, Want: catalog.ShownBy(raw, h.GetGroup())}
+	status.Confirm(s, raw, r, w.Config.Group)
+	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
+	if h.Trouble == nil && states.Of(h) == states.Waiting {
+		h.Trouble = causes.New("", s.GetReason(), "")
+	} else if h.Trouble == nil {
+		h.Reason = s.GetReason()
 	}
 }
 
@@ -163,8 +196,8 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 // half a minute if the registry hangs.
 func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
-	case h.GetState() == "waiting" && h.GetTrouble() == nil:
-	case h.GetState() == "delivering" && h.GetAttempts() == 0:
+	case states.Of(h) == states.Waiting && h.GetTrouble() == nil:
+	case states.Of(h) == states.Delivering && h.GetAttempts() == 0:
 		h.Trouble = nil // what it waited for before
 	default:
 		return
@@ -181,7 +214,8 @@ func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 }
 
 func waitForRecord(h *adminv1.WhyHop) {
-	h.State, h.Trouble = "waiting", causes.New(causes.CauseRecord, h.GetGroup()+" has not received the record yet", "")
+	h.State = string(states.Waiting)
+	h.Trouble = causes.New(causes.CauseRecord, h.GetGroup()+" has not received the record yet", "")
 }
 
 // waitHere is waitForRecord for this site's group.
@@ -222,17 +256,12 @@ func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
 func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	pos := w.Node.Catalog().Position()
 	h.Revision, h.Epoch = pos.GetRevision(), pos.GetEpoch()
-	raw, rec := w.Desired.Record(ref)
+	raw, _ := w.Desired.Record(ref)
 	if w.Registry == nil || raw == nil {
 		return
 	}
-	own := &adminv1.WhyHop{Group: h.GetGroup(), State: "delivered", Digest: catalog.TagDigest(rec)}
-	if p := w.Refs.ToDo(ref); p != nil {
-		setPending(own, p)
-	} else if !w.processed(ref, raw, rec) {
-		w.waitHere(own)
-	}
-	if has := own.State == "delivered" || own.State == "held"; !has && h.GetSite() != w.Config.Site {
+	own := &adminv1.WhyHop{Group: h.GetGroup()}
+	if !w.setOwn(own, ref, raw).State.HasContent() && h.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
 	h.Site, h.Registry = w.Config.Site, w.Explainer.Address
@@ -240,15 +269,6 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
 	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.Now()
-}
-
-// processed reports whether this site has processed a record. If the ref is not pending then, it is delivered.
-func (w *Why) processed(ref catalog.Ref, raw, rec *catalogv1.Record) bool {
-	if w.Refs.Processed(raw.GetRevision()) {
-		return true
-	}
-	st, err := w.Refs.Stored(ref)
-	return err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= rec.GetRevision()
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can
@@ -285,10 +305,10 @@ func (w *Why) ReportedHop(
 		}
 	}
 	if best == nil {
-		h.Site, h.State, h.Trouble = site, "witness", causes.Witness()
+		h.Site, h.State, h.Trouble = site, string(states.NoRegistry), causes.Witness()
 		return h
 	}
-	setReported(h, best, bestRef, view.Pending(best.GetSite(), ref), w.Overview.Away(best))
+	setReported(h, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
 	return h
 }
 
@@ -296,7 +316,7 @@ func (w *Why) ReportedHop(
 // member answers again, or when it has fetched it.
 func sourceRank(sh *treev1.SiteHealth, s *adminv1.SiteRef, g *treev1.GroupHealth) int {
 	n := 0
-	if s.GetState() == "delivered" || s.GetState() == "held" {
+	if states.Of(s).HasContent() {
 		n = 4
 		if overview.IsSilent(sh) {
 			n = 2
@@ -313,7 +333,7 @@ func setReported(
 	h *adminv1.WhyHop, sh *treev1.SiteHealth, s *adminv1.SiteRef, p *treev1.PendingRef, away *treev1.Trouble,
 ) {
 	h.Site, h.Registry = sh.GetSite(), sh.GetRegistry()
-	if p != nil && s.GetState() != "unsubscribed" {
+	if p != nil {
 		setPending(h, p)
 	}
 	h.State, h.Reason, h.Since, h.Digest = s.GetState(), s.GetReason(), s.GetSince(), s.GetDigest()
@@ -329,8 +349,8 @@ func setReported(
 		h.Away = strings.TrimPrefix(h.GetAway(), sh.GetSite()+": ") // the group's reason begins with the site
 	}
 	switch {
-	case h.GetTrouble() != nil, h.State == "delivered", h.State == "delivering", h.State == "unsubscribed":
-	case h.State == "unknown":
+	case h.GetTrouble() != nil, states.Of(h).Is(states.Delivered, states.Delivering, states.Unsubscribed):
+	case states.Of(h) == states.Unknown:
 		h.Trouble = overview.NoReport(sh.GetSite(), h.GetReportExpected(), away.GetMend())
 	case h.GetAway() != "":
 		h.Trouble = away

@@ -10,6 +10,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -76,8 +77,8 @@ func (r *contactReporter) update(view tree.HealthView, now time.Time) {
 			continue
 		}
 		exist[site] = true
-		switch lost := h.GetState() == "unreachable"; {
-		case h.GetState() == "unknown" && !h.GetStarting(): // it is not known yet
+		switch lost := states.OfSite(h) == states.Unreachable; {
+		case states.OfSite(h) == states.SiteUnknown && !h.GetStarting(): // it is not known yet
 		case !r.members.update(site, lost, now, memberLostAfter):
 		case lost:
 			r.events.Warning("MemberLost", "", fmt.Sprintf("%s of %s does not respond any more", site, r.group))
@@ -125,8 +126,8 @@ func (r *contactReporter) attachedGroups(view tree.HealthView) (out []attachedGr
 			g.GetParent() == "" && !slices.ContainsFunc(view.Groups,
 				func(o *treev1.GroupHealth) bool { return between(o.GetGroup()) })
 		if direct && grouppath.Below(name, r.group) {
-			out = append(out, attachedGroup{name: name, lost: g.GetLost() && g.GetState() != "unknown",
-				unknown: g.GetLost() && g.GetState() == "unknown"})
+			out = append(out, attachedGroup{name: name, lost: g.GetLost() && states.OfSite(g) != states.SiteUnknown,
+				unknown: g.GetLost() && states.OfSite(g) == states.SiteUnknown})
 		}
 	}
 	return out

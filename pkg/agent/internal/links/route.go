@@ -2,6 +2,7 @@ package links
 
 import (
 	"cmp"
+	"math"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -10,6 +11,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 )
 
 // AddRoutes delays the estimates of links by the limits further up: the total of the parent, and the links of the groups
@@ -21,23 +23,22 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 			backlogs[link.GetGroup()] += c.GetBytes()
 		}
 	}
+	above := func(group string) status.Link {
+		if !fetching[group] {
+			return status.Link{}
+		}
+		return status.Link{Bytes: cmp.Or(backlogs[group], math.MaxInt64), Capacity: status.FastLink}
+	}
 	for _, link := range links {
-		var bytes int64
+		own := status.Link{Capacity: status.FastLink} // its site has counted its speed
 		for _, c := range link.GetBacklog() {
-			delay := func(bytes int64, lacks func(group string) bool) {
-				route := limits.To(link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, lacks)
-				if len(route) == 0 || c.DoneAt == nil {
-					return
-				}
-				if end, known := route.Schedules().Finish(now, bytes, budgets.FastLink); !known {
-					c.DoneAt = nil
-				} else if end.After(c.DoneAt.AsTime()) {
-					c.DoneAt = timestamppb.New(end)
-				}
+			own.Bytes += c.GetBytes()
+			route, _ := status.Route(limits, link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, own, above)
+			if end, known := status.Finish(now, route...); !known {
+				c.DoneAt = nil
+			} else if c.DoneAt != nil && end.After(c.DoneAt.AsTime()) {
+				c.DoneAt = timestamppb.New(end)
 			}
-			bytes += c.GetBytes()
-			delay(bytes, func(string) bool { return false })
-			delay(min(bytes, cmp.Or(backlogs[link.GetParent()], bytes)), func(group string) bool { return fetching[group] })
 		}
 	}
 }

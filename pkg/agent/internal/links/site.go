@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/budget"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -154,7 +155,8 @@ func (l limit) estimate(link *adminv1.Link, now time.Time) {
 		if c.GetPriority() == transferv1.Priority_PRIORITY_URGENT && l.budget.UrgentExceeds {
 			class.schedule = budget.Schedule{}
 		}
-		if now, known = class.rates().Finish(now, c.GetBytes(), link.GetCapacity()); !known {
+		own := status.Link{Bytes: c.GetBytes(), Capacity: link.GetCapacity() / 8, Limits: class.rates()}
+		if now, known = status.Finish(now, own); !known {
 			return
 		}
 		c.DoneAt = timestamppb.New(now)

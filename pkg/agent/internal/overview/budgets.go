@@ -8,37 +8,32 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 )
 
-// addBudgets corrects the estimates of sites whose content a budget limits, and says which ones wait for it.
-func (o *Overview) addBudgets(groups []*adminv1.TreeGroup, reports []*treev1.GroupHealth) {
+// addEstimates sets when the sites of some groups have what they lack, and says which groups wait for a budget.
+func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.GroupHealth) {
 	limits, now := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports), time.Now()
-	lacks := map[string]bool{}
+	links := map[string]status.Link{}
 	for _, g := range groups {
-		lacks[g.GetGroup()] = g.GetBytesLeft() > 0
+		// The content of a group below may have passed already, so only a budget counts, and not the speed.
+		links[g.GetGroup()] = status.Link{Bytes: g.GetBytesLeft(), Capacity: status.FastLink}
 	}
+	above := func(group string) status.Link { return links[group] }
 	for _, g := range groups {
-		if !lacks[g.GetGroup()] {
-			continue
-		}
-		route := limits.To(g.GetGroup(), false, func(group string) bool { return lacks[group] })
-		if len(route) == 0 {
-			continue
-		}
-		all := route.Schedules()
-		g.EtaSeconds = 0
+		var limited budgets.Route
 		for _, m := range g.GetMembers() {
-			capacity := int64(budgets.FastLink)
-			if rate := 8 * m.GetRate(); rate > 0 && (all.At(now) < 0 || rate < all.At(now)/2) {
-				capacity = rate // the link itself is the limit
+			if m.GetBytesLeft() == 0 {
+				continue
 			}
-			m.EtaSeconds = 0
-			if end, ok := all.Finish(now, m.GetBytesLeft(), capacity); ok && (all.At(now) >= 0 || m.GetRate() > 0) {
+			var route []status.Link
+			route, limited = status.Route(limits, g.GetGroup(), false, status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}, above)
+			if end, known := status.Finish(now, route...); known {
 				m.EtaSeconds = end.Sub(now).Seconds()
+				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
 			}
-			g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
 		}
-		if why, stops := route.Explain(now); stops {
+		if why, stops := limited.Explain(now); stops {
 			g.Reason = strings.TrimSuffix(why.GetSummary()+"; "+g.GetReason(), "; ")
 		}
 	}
@@ -52,5 +47,5 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	}
 	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false,
 		func(string) bool { return true })
-	return max(lag-route.Schedules().Stopped(now.Add(-lag), now), o.recordLag(h.GetGroup(), followed(h)))
+	return max(lag-route.Schedules().Stopped(now.Add(-lag), now), o.recordLag(h.GetGroup(), status.Followed(h)))
 }

@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -196,16 +197,17 @@ func (o *Overview) count(list []*catalogv1.Record) map[*catalogv1.Record]count {
 		refs[i] = catalog.RefOf(rec)
 	}
 	view := o.Node.Health(refs...)
+	fabric := o.Fabric(view)
 	for i, rec := range list {
 		var c count
 		for _, h := range view.Sites {
 			if h.GetRegistryType() == "none" {
 				continue
 			}
-			switch o.siteState(view, h, refs[i], rec, nil).GetState() {
-			case "unsubscribed", "expired":
+			switch fabric.At(h, refs[i], rec).State {
+			case states.Unsubscribed, states.Expired:
 				continue
-			case "delivered":
+			case states.Delivered:
 				c.delivered++
 			}
 			c.sites++

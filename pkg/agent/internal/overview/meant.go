@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/pasted"
 	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -353,7 +354,7 @@ func (n meaning) lacked(text, at string) string {
 		})
 		for i, rec := range part {
 			for _, h := range sites {
-				if state := n.o.siteState(view, h, refs[i], rec, nil).GetState(); state != "delivered" && state != "unsubscribed" {
+				if n.o.Fabric(view).At(h, refs[i], rec).State.Missing() {
 					return refs[i].String()
 				}
 			}
@@ -415,8 +416,8 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 	}
 	rec, _ := n.snap.Get(ref)
 	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec) {
-		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || s.GetState() != "delivered") {
-			if r.Site = s.GetSite(); s.GetState() != "delivered" {
+		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || states.Of(s) != states.Delivered) {
+			if r.Site = s.GetSite(); states.Of(s) != states.Delivered {
 				return nil
 			}
 		}

@@ -3,7 +3,6 @@
 package overview
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -13,15 +12,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // Existing knows the images that were in the registry before the agent. *history.History implements it.
@@ -100,11 +102,14 @@ func (o *Overview) WhyIncomplete() string {
 
 // InScope reports whether a group subscribes to a repository.
 func (o *Overview) InScope(group, repository string) bool {
-	if group == o.Config.Group {
-		return true
+	return o.Desired.SubscribedAt(group, repository)
+}
+
+// Fabric returns what decides about the state of refs at the sites of a view.
+func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
+	return status.Fabric{
+		Own: o.Config.Group, Now: view.AsOf, Desired: o.Desired, Reports: view, OtherHistory: o.Node.OtherHistory,
 	}
-	g, ok := o.Node.Catalog().Group(group)
-	return !ok || catalog.MatchScope(g.GetDemand(), repository)
 }
 
 // Without returns the sites that subscribe to a ref and are not to show the image that headquarters shows, sorted.
@@ -120,15 +125,7 @@ func (o *Overview) Without(ref catalog.Ref, rec *catalogv1.Record) (sites []stri
 }
 
 // IsSilent reports whether there is no contact with a site now.
-func IsSilent(h *treev1.SiteHealth) bool {
-	return h.GetState() == "unreachable" || h.GetState() == "unknown" || h.GetState() == ""
-}
-
-// HasReported reports whether it is known which records a site has. It is not known for a site that has just started,
-// was cloned, or was away when this root was elected: to count from revision 0 would mean that it lacks everything.
-func HasReported(h *treev1.SiteHealth) bool {
-	return !h.GetStarting() && !h.GetCloned() && (h.GetLastContact().IsValid() || h.GetRevision() > 0)
-}
+func IsSilent(h *treev1.SiteHealth) bool { return states.OfSite(h).Silent() }
 
 // OpenRefs returns how many refs a site does not show yet, without those that are left as they are on purpose.
 func OpenRefs(h *treev1.SiteHealth) uint64 {
@@ -142,6 +139,3 @@ func FormatTime(t *timestamppb.Timestamp) string {
 	}
 	return t.AsTime().UTC().Format("2006-01-02 15:04:05Z")
 }
-
-// DisplayState returns a state as it is shown: one that was never reported is unknown.
-func DisplayState(state string) string { return cmp.Or(state, "unknown") }

@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,18 +11,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // ReportExpected reports whether a site or group has not reported yet to a root that was just elected. state and
 // lastContact are those of its health.
 func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
-	return state == "unknown" && lastContact == nil
+	return states.Site(state) == states.SiteUnknown && lastContact == nil
 }
 
 // NoReport is the problem of a site or group that has never reported to the present root. expected is ReportExpected,
@@ -98,19 +97,6 @@ func FixRevoked(group, site string) string {
 		"it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
 }
 
-// Cloned is the problem of a site that two agents claim to be. reason names them.
-func Cloned(reason string) *treev1.Trouble {
-	return causes.New(causes.CauseCloned, reason, "stop the agent that is the copy; if it should be another site, "+
-		"let it join under a new name with an empty dataDir")
-}
-
-// OtherHistory is the problem of a group whose catalog is not in the history of the one here.
-func OtherHistory(group string) *treev1.Trouble {
-	return causes.New(causes.CauseForeign,
-		group+" has the catalog of another history, so it is not known here what its sites show",
-		"if this is the right headquarters, run fanoutctl epoch accept at an agent of "+group+"; see docs/operations.md")
-}
-
 // OnlySource is the problem of content that only one site has, which does not answer.
 func OnlySource(site string) *treev1.Trouble {
 	t := Unreachable(site)
@@ -123,22 +109,6 @@ func IsSourceProblem(t *treev1.Trouble) bool {
 	return slices.Contains([]string{
 		causes.CauseOnlySource, "no-parent", "no-fellow", "content-nowhere", "sources-unreachable", "content-altered",
 	}, t.GetCause())
-}
-
-// CorrectReported returns the problem that a site reported for a ref. A site with an older version calls content
-// invalid that it only does not support; that is corrected.
-func CorrectReported(site, reason string, t *treev1.Trouble) *treev1.Trouble {
-	switch t.GetCause() {
-	case "content-invalid", "content-nowhere", "sources-unreachable":
-	default:
-		return t
-	}
-	older := transfer.OlderVersionIn(reason)
-	if older == nil {
-		return t
-	}
-	older.Site = cmp.Or(older.Site, site)
-	return causes.New(causes.CauseOlder, older.Error(), "upgrade the agent of "+older.Site)
 }
 
 // NoPlatform explains why a site that has an index has none of its platforms. It returns nil if the site has one, or if

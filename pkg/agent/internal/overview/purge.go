@@ -6,10 +6,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/pasted"
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -67,41 +65,4 @@ func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
 		}
 	}
 	return notes
-}
-
-// addPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
-// older agent also reports that it has deleted the tag.
-func addPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
-	if !catalog.IsPurge(rec) || s.GetState() == "unsubscribed" || s.GetState() == "unknown" {
-		return
-	}
-	report, revision, deleted := h.GetPurges(), rec.GetRevision(), s.GetState() == "delivered"
-	set := func(state, purge, reason string, t *treev1.Trouble) {
-		s.State, s.Purge, s.Reason, s.Trouble = state, purge, reason, t
-	}
-	open := new(treev1.OpenPurge)
-	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
-		open = report.GetOpen()[i]
-	}
-	switch state, t := open.GetState(), open.GetTrouble(); {
-	case slices.Contains(report.GetDone(), revision) && deleted:
-		s.Purge = view.Purged
-	case state == view.PurgeAwaitsGC && deleted:
-		set("delivered", state, "the image is deleted; its layers stay until the registry's garbage collection", nil)
-	case state == view.PurgeKept:
-		set("accepted", state, "the image stays, since another tag or a pin has it", nil)
-	case IsSilent(h) && !deleted:
-		s.Purge = view.PurgeWaits
-	case state == view.PurgeRefused:
-		set("failed", state, t.GetSummary(), t)
-	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
-		t = causes.PurgeUnknown(h.GetSite())
-		set("accepted", view.PurgeTooOld, t.GetSummary(), t)
-	case t != nil:
-		set("waiting", view.PurgeWaits, t.GetSummary(), t)
-	case deleted:
-		set("waiting", view.PurgeWaits, "the tag is deleted, and the image is not removed yet", nil)
-	default:
-		s.Purge = view.PurgeWaits
-	}
 }

@@ -10,6 +10,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -71,7 +72,7 @@ func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string)
 
 func progressIn(w *adminv1.WhereResponse, site string) string {
 	for _, s := range w.GetSites() {
-		if s.GetSite() == site && s.GetState() != "failed" && s.GetState() != "unreachable" {
+		if s.GetSite() == site && states.Of(s) != states.Failed {
 			return fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), w.GetRevision())
 		}
 	}

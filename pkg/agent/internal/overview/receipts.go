@@ -10,6 +10,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -131,7 +132,7 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	pending := o.Refs.Pending(ref)
 	st = st.In(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
-	if pending.GetState() == "accepted" {
+	if states.Of(pending) == states.Accepted {
 		r.Revision, r.Digest, r.Accepted = pending.GetRevision(), pending.GetDigest(), true
 	}
 	if x := st.Receipt; x != nil && x.Digest == r.Digest {

@@ -7,6 +7,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -50,7 +51,7 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 				site = &adminv1.RolloutSite{Site: w.GetSite(), Group: w.GetGroup(), Refs: make([]*adminv1.SiteRef,
 					len(items))}
 				for j := range site.GetRefs() {
-					site.Refs[j] = &adminv1.SiteRef{Site: w.GetSite(), Group: w.GetGroup(), State: "unknown"}
+					site.Refs[j] = &adminv1.SiteRef{Site: w.GetSite(), Group: w.GetGroup(), State: string(states.Unknown)}
 				}
 				bySite[w.GetSite()] = site
 				out = append(out, site)

@@ -11,19 +11,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
-
-// severity orders states from good to bad.
-var severity = map[string]int{
-	"witness": 0, "synced": 1, "syncing": 2, "behind": 3, "unknown": 4, "degraded": 5, "conflict": 6,
-	"unreachable": 7,
-}
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
@@ -42,11 +37,11 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		}
 		if path == o.Config.Group && t.GetNoRoot() != "" {
 			g = proto.CloneOf(g)
-			g.State, g.Reason, g.Position = "degraded", t.GetNoRoot(), o.Node.Catalog().Position()
+			g.State, g.Reason, g.Position = string(states.Degraded), t.GetNoRoot(), o.Node.Catalog().Position()
 		}
 		t.Groups = append(t.Groups, o.TreeGroup(g, sites[path], head))
 	}
-	o.addBudgets(t.GetGroups(), view.Groups)
+	o.addEstimates(t.GetGroups(), view.Groups)
 	setWorst(t.GetGroups())
 	t.Unpublished, t.UnpublishedTotal = o.UnpublishedPushes(view)
 	t.Unpublished = t.GetUnpublished()[:min(len(t.GetUnpublished()), maxUnpublished)]
@@ -71,7 +66,7 @@ func setWorst(groups []*adminv1.TreeGroup) {
 	for _, g := range groups {
 		path := above(g.GetGroup())
 		for steps := 0; path != "" && steps < len(groups); steps++ { // during a change, parents may form a circle
-			if up := byPath[path]; up != nil && severity[g.GetState()] > severity[up.GetWorst()] {
+			if up := byPath[path]; up != nil && states.OfSite(g).Worse(states.Site(up.GetWorst())) {
 				up.Worst, up.WorstAt = g.GetState(), g.GetGroup()
 			}
 			path = above(path)
@@ -84,7 +79,7 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	out := &adminv1.TreeGroup{
 		Group: g.GetGroup(), Parent: g.GetParent(), Tier: uint32(strings.Count(g.GetGroup(), "/")),
 		Root: g.GetRoot(), Term: g.GetTerm(),
-		State: DisplayState(g.GetState()), Reason: g.GetReason(), Revision: g.GetPosition().GetRevision(),
+		State: string(states.OfSite(g)), Reason: g.GetReason(), Revision: g.GetPosition().GetRevision(),
 		LastContact: g.GetLastContact(),
 		Carrier:     g.GetCarrier(), Labels: g.GetLabels(), DetachedSince: g.GetDetachedSince(),
 		Answers: !g.GetLost() && g.GetRoot() != "",
@@ -96,10 +91,9 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	for _, h := range sites {
 		m := o.treeMember(h, head)
 		out.LagSeconds = max(out.GetLagSeconds(), m.GetLagSeconds())
-		out.BytesLeft, out.EtaSeconds = out.GetBytesLeft()+m.GetBytesLeft(), max(out.GetEtaSeconds(),
-			m.GetEtaSeconds())
+		out.BytesLeft += m.GetBytesLeft()
 		out.Members = append(out.Members, m)
-		if severity[m.GetState()] > severity[out.GetState()] || refusedBy(m) && m.GetSite() == out.GetRoot() {
+		if states.OfSite(m).Worse(states.OfSite(out)) || refusedBy(m) && m.GetSite() == out.GetRoot() {
 			out.State, out.Reason = m.GetState(), m.GetReason()
 		}
 	}
@@ -119,7 +113,7 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 
 func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMember {
 	m := &adminv1.TreeMember{
-		Site: h.GetSite(), State: DisplayState(h.GetState()), Reason: h.GetReason(), Trouble: h.GetTrouble(),
+		Site: h.GetSite(), State: string(status.OfSite(h, head)), Reason: h.GetReason(), Trouble: h.GetTrouble(),
 		Registry: h.GetRegistry(), RegistryType: h.GetRegistryType(), Revision: h.GetRevision(),
 		BytesLeft: h.GetBytesLeft(), Rate: h.GetRate(), Pending: OpenRefs(h), LastContact: h.GetLastContact(),
 		Version: h.GetVersion(),
@@ -135,20 +129,17 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		m.Since = h.GetLastContact()
 	}
 	if h.GetCloned() {
-		m.Trouble = Cloned(h.GetReason())
-	} else if h.GetState() == "unreachable" {
+		m.Trouble = causes.Cloned(h.GetReason())
+	} else if states.OfSite(h) == states.Unreachable {
 		if m.Trouble = o.Away(h); refusedBy(m) {
 			m.Reason = m.GetTrouble().GetSummary()
 		}
 	}
-	if h.GetRegistryType() != "none" && HasReported(h) {
+	if h.GetRegistryType() != "none" && status.HasReported(h) {
 		m.Lag, m.LagSeconds = max(head, h.GetRevision())-h.GetRevision(), o.Lag(h).Seconds()
 	}
-	if m.GetBytesLeft() > 0 && m.GetRate() > 0 {
-		m.EtaSeconds = float64(m.GetBytesLeft()) / float64(m.GetRate())
-	}
-	if m.GetState() == "synced" && m.GetRevision() < head {
-		m.State, m.Since = "behind", nil
+	if states.OfSite(m) != states.OfSite(h) {
+		m.Since = nil
 	}
 	return m
 }
@@ -159,24 +150,14 @@ func refusedBy(m *adminv1.TreeMember) bool {
 	return cause == causes.CauseRevoked || cause == causes.CauseEnded
 }
 
-// followed returns the revision up to which a site has received records. The age of one that it has deferred says nothing
-// about the site, which may be new.
-func followed(h *treev1.SiteHealth) uint64 {
-	return max(h.GetRevision(), h.GetDeferred().GetFollowed())
-}
-
 // Lag returns for how long a site has lacked the oldest record or ref that it should have.
 func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
-	longest := o.recordLag(h.GetGroup(), followed(h))
+	longest := o.recordLag(h.GetGroup(), status.Followed(h))
 	if h.GetPendingTotal() == 0 {
 		return longest
 	}
 	for _, p := range o.Node.PendingAt(h.GetSite()) {
-		switch p.GetState() {
-		case "held", "accepted", "drifted", refs.Unpublished:
-			continue // left as it is on purpose, or not published yet
-		}
-		if p.GetSince().IsValid() {
+		if !states.Of(p).Left() && p.GetSince().IsValid() {
 			longest = max(longest, time.Since(p.GetSince().AsTime()))
 		}
 	}

@@ -1,9 +1,6 @@
 package overview
 
 import (
-	"cmp"
-	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,10 +10,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -89,7 +88,7 @@ func onlyAtOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin st
 	}
 	known := false // else a person published it, or the site was removed
 	for _, s := range refs {
-		has := s.GetState() == "delivered" || s.GetState() == "held"
+		has := states.Of(s).HasContent()
 		if known = known || s.GetSite() == origin; has && answers[s.GetSite()] || s.GetSite() == origin &&
 			answers[origin] {
 			return false
@@ -104,7 +103,7 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 		switch t := s.GetTrouble(); {
 		case s.GetSite() == origin:
 			s.Reason = "only this site is known to have the content, and it does not answer"
-		case s.GetState() != "delivered" && s.GetState() != "unsubscribed" && (t == nil || IsSourceProblem(t)):
+		case states.Of(s).Missing() && (t == nil || IsSourceProblem(t)):
 			s.Reason = "only at " + origin + ", which does not answer"
 		default:
 			continue
@@ -136,117 +135,37 @@ func (o *Overview) SiteRef(
 func (o *Overview) siteRef(
 	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() string,
 ) *adminv1.SiteRef {
-	s := o.siteState(view, h, ref, raw, again)
-	addPurge(s, h, raw)
-	if s.GetState() != "unsubscribed" {
+	v := o.Fabric(view).At(h, ref, raw)
+	s := v.SiteRef()
+	switch {
+	case v.Pending.GetReferrers():
+		s.Reason = DescribePush(v.Pending)
+	case v.Cause == status.Silent && v.Pending != nil:
+		s.Trouble = o.Away(h)
+		s.Trouble.Summary = s.GetReason()
+	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != "":
+		o.addRelease(s, view, raw, again)
+	}
+	status.AddPurge(s, h, raw)
+	if states.Of(s) != states.Unsubscribed {
 		s.RegistryRef = naming.RefAt(h, ref)
 	}
-	if s.GetState() == "delivered" && s.GetTrouble() == nil {
+	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
 		s.Trouble = o.noPlatformAt(h, s.GetDigest())
 	}
 	return s
 }
 
-// siteState is SiteRef without what takes longer to find out. again is as in rollout.Missed; nil: only the state is needed.
-func (o *Overview) siteState(
-	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() string,
-) *adminv1.SiteRef {
-	rec := catalog.Project(raw, h.GetGroup())
-	want := catalog.TagDigest(rec)
-	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), Want: want}
-	pending := view.Pending(h.GetSite(), ref)
-	processed := tree.Processed(h, rec.GetRevision()) || tree.Processed(h, raw.GetRevision())
-	received := processed && rollout.Covered(o.Config.Group, view.Group(h.GetGroup()), h, ref.Repository)
-	if state := pending.GetState(); !processed && (state == "accepted" || state == "drifted") {
-		pending = nil // it was left as it is for an earlier record, and a new one is delivered all the same
+// addRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
+// rollout.Missed.
+func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() string) {
+	s.Held = newestRelease(raw)
+	snap := o.Node.Catalog()
+	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
+	if r == nil && !o.Config.Headquarters() {
+		return
 	}
-	switch {
-	case !o.InScope(h.GetGroup(), ref.Repository), !catalog.Tombstone(raw) && !o.Desired.KeptAt(h.GetGroup(), ref):
-		s.State, s.Want = "unsubscribed", ""
-		if o.InScope(h.GetGroup(), ref.Repository) && !o.Desired.SelectedAt(h.GetGroup(), ref) {
-			s.Reason = "subscribe.tags of " + h.GetGroup() + " does not select the tag " + ref.Tag
-		}
-	case h.GetCloned():
-		s.State, s.Reason, s.Trouble = "unknown", h.GetReason(), Cloned(h.GetReason())
-	case pending.GetReferrers():
-		s.State, s.Digest, s.Reason = "delivered", want, DescribePush(pending)
-	case pending != nil:
-		FillReported(s, pending)
-		if IsSilent(h) {
-			s.State, s.NextAttempt = "waiting", nil
-			s.Trouble = o.Away(h)
-			s.Reason = strings.TrimSuffix("the site does not answer; last known: "+pending.GetState()+", "+causes.Reason(pending), ", ")
-			s.Trouble.Summary = s.GetReason()
-		}
-	case o.Node.OtherHistory(view.Group(h.GetGroup())):
-		s.State, s.Trouble = "unknown", OtherHistory(h.GetGroup())
-		s.Reason = s.GetTrouble().GetSummary()
-	case !catalog.Tombstone(raw) && o.Desired.MayLack(h.GetSite(), raw):
-		s.State, s.Trouble = "expired", causes.Expired(ref, catalog.Expired(raw))
-		s.Reason = s.GetTrouble().GetSummary()
-	case received && raw.GetRevision() < h.GetUnlistedBelow():
-		s.State = "unknown"
-		s.Reason = "the site leaves more refs as they are than it reports one by one, so it may show another image; " +
-			"fanoutctl why asks the site itself"
-	case !o.Config.Headquarters() && h.GetGroup() != o.Config.Group && followed(h) > o.Node.Catalog().Reached().GetRevision():
-		s.State, s.Reason = "unknown", "the site has newer records than this group; run fanoutctl where at headquarters"
-	case received && !o.Desired.KeptSince(h.GetGroup(), raw, followed(h)):
-		s.State = "unknown"
-		s.Reason = "the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out"
-	case !h.GetStarting() && received && (h.GetPendingFrom() == 0 || rec.GetRevision() < h.GetPendingFrom()):
-		s.State, s.Digest = "delivered", want
-		if s.Reason = desired.HeldReason(raw, rec); s.Reason != "" {
-			s.State = "held"
-		}
-	case !IsSilent(h) && !h.GetStarting() && received:
-		s.State, s.Since = "waiting", rec.GetPublishedAt()
-		s.Reason = fmt.Sprintf("%d refs are pending there, more than the site reports one by one, so this one may be delivered; "+
-			"fanoutctl why asks the site itself", h.GetPendingTotal())
-	case IsSilent(h) && !HasReported(h):
-		s.State, s.Reason = "unknown", cmp.Or(h.GetReason(), "the site has not reported yet")
-	case IsSilent(h):
-		s.State, s.Reason, s.Since = "waiting", "the site is unreachable", later(h.GetLastContact(),
-			rec.GetPublishedAt())
-	default:
-		s.State, s.Reason, s.Since = "waiting", "the site has not received the record yet", rec.GetPublishedAt()
-		if h.GetState() == "degraded" && h.GetReason() != "" {
-			s.Reason += "; " + h.GetReason()
-		}
+	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), view.Group(s.GetGroup()).GetLabels(), again); t != nil {
+		s.Reason, s.Trouble = here, t
 	}
-	if s.GetState() == "held" && desired.HeldReason(raw, rec) != "" {
-		s.Held = newestRelease(raw)
-		r := o.Node.Catalog().Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
-		if again != nil && (r != nil || o.Config.Headquarters()) {
-			if here, t := rollout.Missed(o.Node.Catalog(), raw, r, h.GetGroup(), view.Group(h.GetGroup()).GetLabels(), again); t != nil {
-				s.Reason, s.Trouble = here, t
-			}
-		}
-	}
-	return s
-}
-
-// FillReported sets what a site has reported of a ref.
-func FillReported(s *adminv1.SiteRef, p *treev1.PendingRef) {
-	s.State, s.Digest, s.Reason, s.Since = p.GetState(), p.GetDigest(), p.GetReason(), p.GetSince()
-	s.BytesLeft, s.NextAttempt, s.Attempts = p.GetBytesLeft(), p.GetNextAttempt(), p.GetAttempts()
-	s.Trouble = CorrectReported(s.GetSite(), p.GetReason(), p.GetTrouble())
-	if causes.IsShadow(p.GetTrouble()) && p.GetTrouble().GetSummary() == "" { // one of many, without its texts
-		if s.Reason = "would deliver " + s.GetWant(); s.GetWant() == "" {
-			s.Reason = "would delete the tag"
-		}
-	}
-	if p.GetDigestUnknown() {
-		s.Reason += "; the tag shows another image"
-	}
-	if p.GetUnread() {
-		s.State = "unknown"
-	}
-}
-
-// later returns the later of two times: a site can't have waited for a record before it was published.
-func later(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
-	if x == nil || x.AsTime().Before(y.AsTime()) {
-		return y
-	}
-	return x
 }

@@ -12,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -168,7 +169,7 @@ func (pl *Planner) lostSince(site string) time.Time {
 	switch {
 	case h.GetRegistryFailingSince() != nil:
 		return h.GetRegistryFailingSince().AsTime()
-	case h.GetState() == "unreachable" && h.GetLastContact() != nil:
+	case states.OfSite(h) == states.Unreachable && h.GetLastContact() != nil:
 		return h.GetLastContact().AsTime()
 	}
 	return time.Time{}

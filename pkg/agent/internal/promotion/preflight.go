@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -12,18 +11,15 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -69,7 +65,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			continue
 		}
 		site := &adminv1.PreflightSite{
-			Site: h.GetSite(), Group: h.GetGroup(), Wave: wave, State: overview.DisplayState(h.GetState()),
+			Site: h.GetSite(), Group: h.GetGroup(), Wave: wave, State: string(states.OfSite(h)),
 			Reason: h.GetReason(), Shows: make([]string, len(refs)),
 		}
 		for i, ref := range shows[h.GetSite()] {
@@ -93,8 +89,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		out, needs = append(out, site), append(needs, list)
 	}
 	rates := pl.askAllReady(ctx, out, needs, actor)
-	estimate(out, rates)
-	addBudgets(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups))
+	estimate(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups))
 	observer := rollout.NewObserver(pl.Config.Group, time.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
 	for _, site := range out {
 		if detail := watching[site.GetSite()]; detail != "" {
@@ -163,63 +158,4 @@ func (pl *Planner) notAsked(site string, err error) diagnose.Check {
 	return diagnose.Fail("agent", "it can't be asked ("+words.CallError(err)+")",
 		cmp.Or(pl.Overview.Refused(site).GetMend(), "start its agent, or fix the network to it")+
 			"; else the rollout waits for it or skips it, as onOffline says")
-}
-
-// estimate sets how long each site needs for what it lacks: -1 if that is not known. Content passes through the
-// groups above while they receive it, so the slowest of these links counts.
-func estimate(sites []*adminv1.PreflightSite, rates []int64) {
-	groups := map[string]float64{}
-	for i, p := range sites {
-		switch {
-		case p.GetBytesMissing() == 0:
-			p.Seconds = 0
-		case rates[i] > 0:
-			p.Seconds = float64(p.GetBytesMissing()) / float64(rates[i])
-		default:
-			p.Seconds = math.Inf(1)
-		}
-		groups[p.GetGroup()] = max(groups[p.GetGroup()], p.GetSeconds())
-	}
-	for _, p := range sites {
-		if p.GetBytesMissing() == 0 {
-			continue
-		}
-		for path := grouppath.Parent(p.GetGroup()); path != ""; path = grouppath.Parent(path) {
-			p.Seconds = max(p.GetSeconds(), groups[path])
-		}
-		if math.IsInf(p.GetSeconds(), 0) {
-			p.Seconds = -1
-		}
-	}
-}
-
-// missingBytes returns how much of an item a site lacks, as far as is known: nothing if it has all that the record of
-// the source wants there, what is still to come, or else all of it.
-func (pl *Planner) missingBytes(
-	snap *catalog.Snapshot, view tree.HealthView, h *treev1.SiteHealth, it *catalogv1.RolloutItem, c content,
-) int64 {
-	if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
-		return 0 // nothing of it is delivered there
-	}
-	rec, _ := snap.Get(c.ref)
-	wanted := false
-	for _, t := range catalog.Content(rec) {
-		wanted = wanted || t.Descriptor.GetDigest() == it.GetTarget().GetDigest()
-	}
-	if !wanted || !pl.Overview.InScope(h.GetGroup(), c.ref.Repository) || !tree.Processed(h, rec.GetRevision()) ||
-		!rollout.Covered(pl.Config.Group, view.Group(h.GetGroup()), h, c.ref.Repository) {
-		return c.bytes
-	}
-	pending := view.Pending(h.GetSite(), c.ref)
-	switch {
-	case pending == nil && (h.GetPendingFrom() == 0 || rec.GetRevision() < h.GetPendingFrom()):
-		return 0
-	case pending == nil:
-		return c.bytes
-	case pending.GetState() == "held", pending.GetState() == refs.Unpublished:
-		return 0
-	case pending.GetBytesLeft() > 0:
-		return pending.GetBytesLeft()
-	}
-	return c.bytes // the delivery has not begun
 }

@@ -90,9 +90,12 @@ func (t *Table) Deferred() *treev1.Deferred {
 	return t.beyond
 }
 
-// Processed reports whether the record with a revision is either delivered or pending.
-func (t *Table) Processed(revision uint64) bool {
+// Covered returns the part of this site's report that says which records are either delivered or pending.
+func (t *Table) Covered() *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return tree.Processed(&treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond}, revision)
+	return &treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond, Received: t.received}
 }
+
+// Processed reports whether the record with a revision is either delivered or pending.
+func (t *Table) Processed(revision uint64) bool { return tree.Processed(t.Covered(), revision) }

@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -19,22 +20,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// The states of a ref that is not synced, as the site reports them. A synced ref has no report.
+// The states of a ref that is not synced, as the text in its report. A synced ref has no report.
 const (
-	// Waiting means that the tag is not delivered yet, and no worker delivers it now.
-	Waiting = "waiting"
-	// Delivering means that a worker puts the content or the tag.
-	Delivering = "delivering"
-	// Failed means that the last attempt failed. Another one follows.
-	Failed = "failed"
-	// Held means that a rollout, a freeze or an approval keeps the tag as it is for now.
-	Held = "held"
-	// Drifted means that the tag was changed here, and the settings say to report that.
-	Drifted = "drifted"
-	// Accepted means that the tag differs from its record, and may stay so.
-	Accepted = "accepted"
-	// Unpublished means that a registry of headquarters has a change that the catalog lacks.
-	Unpublished = "unpublished"
+	Waiting     = string(states.Waiting)
+	Delivering  = string(states.Delivering)
+	Failed      = string(states.Failed)
+	Held        = string(states.Held)
+	Drifted     = string(states.Drifted)
+	Accepted    = string(states.Accepted)
+	Unpublished = string(states.Unpublished)
 )
 
 // isLeft reports whether a state means that the tag is left as it is on purpose.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
@@ -144,12 +145,12 @@ func (r *Health) Run(ctx context.Context) {
 		})
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate, health.Deferred = rate, deferred
-		if health.Received = received; received != nil && health.GetState() == "synced" {
-			health.State, health.Reason = "behind", "the group subscribes to more repositories, and has not "+
+		if health.Received = received; received != nil && states.OfSite(health) == states.Synced {
+			health.State, health.Reason = string(states.Behind), "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
 		}
-		if comparing && health.GetState() == "synced" {
-			health.State, health.Reason = "syncing", "the registry is being compared with the catalog"
+		if comparing && states.OfSite(health) == states.Synced {
+			health.State, health.Reason = string(states.Syncing), "the registry is being compared with the catalog"
 		}
 		if health.GetState() != state {
 			state, since = health.GetState(), timestamppb.Now()
@@ -198,7 +199,7 @@ func (r *Health) changes() (changes, uint64) {
 	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
 	for i, ref := range r.fetching {
 		p := pending[ref]
-		if p == nil || p.GetBlob() != nil || p.GetState() != "delivering" && p.GetState() != "waiting" {
+		if p == nil || p.GetBlob() != nil || states.Of(p) != states.Delivering && states.Of(p) != states.Waiting {
 			continue
 		}
 		p = proto.CloneOf(p)
@@ -289,14 +290,14 @@ func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
 // setSiteProblem sets the state if something is wrong with the site as a whole.
 func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 	diskErr := r.Node.DiskTrouble()
-	h.State = "degraded"
+	h.State = string(states.Degraded)
 	switch {
 	case r.Node.Removed():
 		h.Reason = r.Node.RemovedReason()
 	case r.Node.Estranged() != "":
 		h.Reason = r.Node.Estranged()
 	case r.Config.Witness() && diskErr == nil:
-		h.State = "witness"
+		h.State = string(states.Witness)
 	case regErr != nil:
 		h.Trouble = r.Explainer.ExplainWithError(regErr)
 		h.Reason = h.GetTrouble().GetSummary()
@@ -323,7 +324,7 @@ func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 // setPendingProblem sets the state if refs fail, or if something waits for a decision.
 func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepErr error, nextSweep time.Time) bool {
 	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetTrouble() != nil })
-	h.State = "degraded"
+	h.State = string(states.Degraded)
 	switch {
 	case purge >= 0:
 		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
@@ -343,7 +344,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list' and publish.deleteLimit",
 			r.Publisher.HeldDeletions())
 	case r.lostPushes() > 0:
-		h.State, h.Reason = "conflict", describeLost(r.lostPushes())
+		h.State, h.Reason = string(states.Conflict), describeLost(r.lostPushes())
 	default:
 		return false
 	}
@@ -355,19 +356,19 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	head := r.Node.Roster().Head
 	switch {
 	case h.GetStarting():
-		h.State, h.Reason = "unknown", "the agent has just started, and reads the log of its group"
+		h.State, h.Reason = string(states.SiteUnknown), "the agent has just started, and reads the log of its group"
 	case pending.todo > 0:
-		h.State, h.Reason = "syncing", fmt.Sprintf("refs to deliver: %d", pending.todo)
+		h.State, h.Reason = string(states.Syncing), fmt.Sprintf("refs to deliver: %d", pending.todo)
 	case pending.publishing.Len() > 0:
 		id, p, _ := pending.publishing.Min()
-		h.State, h.Reason = "syncing", publish.DescribeUnpublished(id, p, pending.publishing.Len())
+		h.State, h.Reason = string(states.Syncing), publish.DescribeUnpublished(id, p, pending.publishing.Len())
 	case pending.drifted.Len() > 0:
 		id, p, _ := pending.drifted.Min()
-		h.State, h.Reason, h.Trouble = "degraded", describeDrift(id, p, pending.drifted.Len()), causes.PendingProblem(p)
+		h.State, h.Reason, h.Trouble = string(states.Degraded), describeDrift(id, p, pending.drifted.Len()), causes.PendingProblem(p)
 	case h.GetRevision() < head:
-		h.State, h.Reason = "behind", phrase.Count(head-h.GetRevision(), "revision")+" behind"
+		h.State, h.Reason = string(states.Behind), phrase.Count(head-h.GetRevision(), "revision")+" behind"
 	default:
-		h.State = "synced"
+		h.State = string(states.Synced)
 	}
 }
 
@@ -376,7 +377,7 @@ func describeFailure(first string, p *treev1.PendingRef, n int) string {
 	text := first + ": " + causes.Reason(p)
 	if p.GetNextAttempt() != nil {
 		text += "; next attempt at " + clock(p.GetNextAttempt().AsTime())
-	} else if p.GetState() == "delivering" {
+	} else if states.Of(p) == states.Delivering {
 		text += "; tried again now"
 	}
 	if n > 1 {

@@ -13,10 +13,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -130,7 +132,7 @@ var (
 )
 
 // pendingStates are reported even if they are 0, so that rates and alerts work from the start.
-var pendingStates = []string{"waiting", "delivering", "failed", "held", "drifted", "accepted",
+var pendingStates = []string{refs.Waiting, refs.Delivering, refs.Failed, refs.Held, refs.Drifted, refs.Accepted,
 	refs.Unpublished}
 
 // Describe implements prometheus.Collector.
@@ -226,15 +228,11 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 	view := m.Node.Health()
 	for _, h := range view.Sites {
 		group, site := h.GetGroup(), h.GetSite()
-		state := h.GetState()
-		if state == "" {
-			state = "unknown"
-		}
-		gauge(ch, descSiteState, 1, group, site, state)
+		gauge(ch, descSiteState, 1, group, site, string(states.OfSite(h)))
 		if t := h.GetLastContact(); t.IsValid() {
 			gauge(ch, descSiteContact, float64(t.AsTime().UnixMilli())/1000, group, site)
 		}
-		if h.GetRegistryType() == "none" || !overview.HasReported(h) {
+		if h.GetRegistryType() == "none" || !status.HasReported(h) {
 			continue
 		}
 		lag := uint64(0)

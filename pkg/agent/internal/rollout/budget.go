@@ -1,9 +1,12 @@
 package rollout
 
 import (
+	"slices"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -20,7 +23,7 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
 	}
 	lacks := func(group string) bool {
 		for _, h := range o.sites[group] {
-			if h.GetState() != "unreachable" && !o.lacksContent(r, h) {
+			if states.OfSite(h) != states.Unreachable && !o.lacksContent(r, h) {
 				return false // the other members get it from this one
 			}
 		}
@@ -34,14 +37,7 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
 
 // lacksContent reports whether a site has yet to fetch something for a rollout, or has not begun to find that out.
 func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
-	for _, it := range r.GetItems() {
-		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		rec, _ := o.snap.Get(ref)
-		p := o.pending(h.GetSite(), ref)
-		unlisted := p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom()
-		if unlisted || p.GetBytesLeft() > 0 || p.GetState() == "waiting" && p.GetTrouble() == nil {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+		return o.verdict(h, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}).Fetches()
+	})
 }

@@ -380,7 +380,7 @@ func TestSight_FrozenSiteThatListsTooLittle(t *testing.T) {
 		f.freezes["hq/gd"] = &catalogv1.Freeze{Group: "hq/gd", Since: timestamppb.Now(),
 			Until: timestamppb.New(time.Now().Add(time.Hour))}
 		f.sites["hq/gd"] = &treev1.SiteHealth{Site: "hq/gd", Group: "hq/gd", State: "synced",
-			RegistryType: "oci", Revision: 100, PendingTotal: maxHeldListed}
+			RegistryType: "oci", Revision: 100, PendingTotal: 200}
 		f.pending["hq/gd"] = nil
 		f.mu.Unlock()
 		time.Sleep(10 * time.Second)

@@ -16,6 +16,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -70,7 +71,7 @@ func (c *Controller) passFreezes(
 	}
 	why := ""
 	for path := g.GetGroup(); path != ""; path = grouppath.Parent(path) {
-		f := o.freeze(path)
+		f := o.fabric.Freeze(path)
 		if !f.GetUntil().AsTime().After(o.now) || catalog.Excepts(f, r.GetId()) {
 			continue
 		}
@@ -97,9 +98,9 @@ func (o *observer) keepsImage(r *catalogv1.Rollout, group string) bool {
 // show instead. That may be the image of another rollout, which took over the ref.
 func (o *observer) keeps(h *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-	p, digest := o.pending(h.GetSite(), ref), it.GetTarget().GetDigest()
+	p, digest := o.verdict(h, ref).Pending, it.GetTarget().GetDigest()
 	mayShow := p.GetDigest() == digest || p.GetDigestUnknown()
-	if p.GetState() != "held" || p.GetPushed() || !mayShow || catalog.UndoneOf(r) == nil {
+	if states.Of(p) != states.Held || p.GetPushed() || !mayShow || catalog.UndoneOf(r) == nil {
 		return false
 	}
 	rec, _ := o.snap.Get(ref)

@@ -10,22 +10,17 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-const (
-	// failedAttempts is how often a ref must fail in a row at a site before its group counts as failed: a restart of
-	// the registry is no failure.
-	failedAttempts = 5
-	// maxHeldListed is the number of held refs that a site without an index lists. It reports nothing about
-	// the others.
-	maxHeldListed = 200
-)
+// failedAttempts is how often a ref must fail in a row at a site before its group counts as failed: a restart of the
+// registry is no failure.
+const failedAttempts = 5
 
 // FabricView is what the root of headquarters knows of all sites at one moment.
 type FabricView struct {
@@ -44,11 +39,9 @@ type observer struct {
 	own      string // headquarters
 	now      time.Time
 	snap     *catalog.Snapshot
-	pending  func(site string, ref catalog.Ref) *treev1.PendingRef
-	other    map[string]bool // groups whose catalog has another history
+	fabric   status.Fabric
 	groups   map[string]*treev1.GroupHealth
 	sites    map[string][]*treev1.SiteHealth // by group
-	newest   map[string]*catalog.Newest      // by group
 	limits   *budgets.Limits
 	failures *failureCounter
 	receipt  func(*treev1.SiteHealth, *catalogv1.Record) string
@@ -65,14 +58,16 @@ func NewObserver(
 	own string, now time.Time, snap *catalog.Snapshot, v FabricView, failures *failureCounter,
 ) *observer {
 	o := &observer{
-		own: own, now: now, snap: snap, pending: v.Pending, failures: failures, receipt: v.Receipt,
+		own: own, now: now, snap: snap, failures: failures, receipt: v.Receipt,
 		groups: map[string]*treev1.GroupHealth{}, sites: map[string][]*treev1.SiteHealth{},
-		newest: map[string]*catalog.Newest{}, other: map[string]bool{}, takeovers: catalog.Takeovers(snap.Access()),
-		limits: budgets.NewLimits(snap, own, v.Groups),
+		takeovers: catalog.Takeovers(snap.Access()), limits: budgets.NewLimits(snap, own, v.Groups),
 	}
+	other := map[*treev1.GroupHealth]bool{}
+	o.fabric = status.Fabric{Own: own, Now: now, Desired: desired.At(snap, own), Reports: reports{o.groups, v.Pending},
+		OtherHistory: func(g *treev1.GroupHealth) bool { return other[g] }}
 	for _, g := range v.Groups {
 		o.groups[g.GetGroup()] = g
-		o.other[g.GetGroup()] = v.Other != nil && v.Other(g)
+		other[g] = v.Other != nil && v.Other(g)
 	}
 	for _, h := range v.Sites {
 		if h.GetRegistryType() != "none" && isListed(o.groups[h.GetGroup()], h.GetSite()) {
@@ -80,6 +75,24 @@ func NewObserver(
 		}
 	}
 	return o
+}
+
+// reports implements status.Reports.
+type reports struct {
+	groups  map[string]*treev1.GroupHealth
+	pending func(site string, ref catalog.Ref) *treev1.PendingRef
+}
+
+func (r reports) Group(path string) *treev1.GroupHealth { return r.groups[path] }
+
+func (r reports) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
+	return r.pending(site, ref)
+}
+
+// verdict returns the state of a ref at a site.
+func (o *observer) verdict(h *treev1.SiteHealth, ref catalog.Ref) status.Verdict {
+	rec, _ := o.snap.Get(ref)
+	return o.fabric.At(h, ref, rec)
 }
 
 // isListed reports whether a site belongs to a group, according to the group's members. One that only says so itself
@@ -153,12 +166,12 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	}
 	sites, onlyWatched := o.takingPart(r, health)
 	if onlyWatched {
-		return o.watched(r, g, health)
+		return o.watched(r, g)
 	}
 	unreleased := isUnreleased(g)
 	unreachable := ""
 	for _, h := range sites {
-		if h.GetState() == "unreachable" {
+		if states.OfSite(h) == states.Unreachable {
 			unreachable = cmp.Or(unreachable, unreachableReason(h))
 		}
 		note := func(state, reason string) {
@@ -170,8 +183,11 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 			}
 		}
 		if unreleased {
+			if states.OfSite(h) == states.SiteUnknown { // it may not be there to show the release
+				note(catalog.ObservedPending, noReport)
+			}
 			for _, ref := range o.signatures[r.GetId()] {
-				note(o.signature(r, g, health, h, ref))
+				note(o.signature(r, g, h, ref))
 			}
 		}
 		shows, wants := true, false
@@ -184,12 +200,12 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 				continue
 			}
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if o.watches(health, h, ref) {
-				shows = shows && o.pending(h.GetSite(), ref) == nil
+			if o.watches(h, ref) {
+				shows = shows && o.verdict(h, ref).Shows()
 				continue
 			}
-			state, reason := o.confirmed(r, g, health, h, ref)
-			shows, wants = shows && state == catalog.ObservedDelivered, wants || o.wanted(health, ref)
+			state, reason := o.confirmed(r, g, h, ref)
+			shows, wants = shows && state == catalog.ObservedDelivered, wants || o.fabric.Wants(g.GetGroup(), ref)
 			note(state, reason)
 		}
 		if shows && wants && !unreleased && g.GetAttempts() > 0 {
@@ -201,41 +217,38 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		// The records change whenever another group gets the release, and need no other content here.
 		out.State, out.Reason = catalog.ObservedStaged, ""
 	}
-	if out.GetState() == catalog.ObservedDelivered && !unreleased {
-		return out
+	if out.GetState() != catalog.ObservedDelivered || unreleased {
+		o.addObstacle(out, r, g, unreachable)
 	}
+	return out
+}
+
+// addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
+func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable string) {
 	if why := o.Frozen(r, g.GetGroup()); why != "" {
 		out.State, out.Reason = catalog.ObservedFrozen, why
-	} else if unreleased && unreachable != "" && out.GetState() != catalog.ObservedFailed {
+	} else if isUnreleased(g) && unreachable != "" && out.GetState() != catalog.ObservedFailed {
 		out.State, out.Reason = catalog.ObservedOffline, unreachable
 	} else if out.GetState() == catalog.ObservedPending {
 		out.Reason = cmp.Or(o.waitsForBudget(r, g.GetGroup()), out.GetReason())
 	}
-	return out
 }
 
 // isBack reports whether all sites of a group say that they no longer show an image of a rollout that was rolled back. Something
 // newer was published since, so a frozen group does not show what it should.
 func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	health := o.groups[g.GetGroup()]
 	for _, h := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 			if o.keeps(h, r, it) {
 				return false
 			}
-			if it.GetSupersededBy() != "" || !o.wanted(health, ref) {
+			v := o.verdict(h, ref)
+			if it.GetSupersededBy() != "" || v.State == states.Unsubscribed {
 				continue
 			}
-			rec, _ := o.snap.Get(ref)
-			shows := catalog.ShownBy(rec, g.GetGroup())
-			p := o.pending(h.GetSite(), ref)
-			if p != nil {
-				shows = p.GetDigest()
-			}
-			state, _ := o.site(r, g, health, h, ref)
-			known := state == catalog.ObservedDelivered || p.GetState() == "held" && state == catalog.ObservedStaged
-			if !known || p.GetDigestUnknown() || shows == it.GetTarget().GetDigest() {
+			known := v.Received && v.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
+			if !known || v.Pending.GetDigestUnknown() || v.Digest == it.GetTarget().GetDigest() {
 				return false
 			}
 		}
@@ -257,11 +270,12 @@ func unreachableReason(h *treev1.SiteHealth) string {
 
 // confirmed is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
 func (o *observer) confirmed(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, group *treev1.GroupHealth, h *treev1.SiteHealth, ref catalog.Ref,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
 ) (state, reason string) {
-	state, reason = o.site(r, g, group, h, ref)
+	v := o.verdict(h, ref)
+	state, reason = o.site(r, g, h, ref, v)
 	if state != catalog.ObservedDelivered || o.receipt == nil || isUnreleased(g) || g.GetGroup() == o.own ||
-		!o.wanted(group, ref) {
+		v.State == states.Unsubscribed {
 		return state, reason
 	}
 	rec, _ := o.snap.Get(ref)
@@ -273,72 +287,64 @@ func (o *observer) confirmed(
 
 // signature returns whether a site has a signature that must be there before the image. What somebody changed there stays.
 func (o *observer) signature(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, group *treev1.GroupHealth, h *treev1.SiteHealth, ref catalog.Ref,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
 ) (state, reason string) {
-	switch o.pending(h.GetSite(), ref).GetState() {
-	case "held", "accepted", "drifted", refs.Unpublished:
+	v := o.verdict(h, ref)
+	if v.Received && states.Of(v.Pending).Left() || v.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, ""
 	}
-	if state, reason = o.site(r, g, group, h, ref); state != catalog.ObservedDelivered {
+	if state, reason = o.site(r, g, h, ref, v); state != catalog.ObservedDelivered {
 		reason = "waits for a signature: " + reason
 	}
 	return state, reason
 }
 
-// site returns the state of one ref at one site, as it is reported.
+// noReport is the reason of a site whose state is not known.
+const noReport = "no report since the root of headquarters was elected"
+
+// site returns what the verdict about a ref at a site means for a rollout.
 func (o *observer) site(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, group *treev1.GroupHealth, h *treev1.SiteHealth, ref catalog.Ref,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, v status.Verdict,
 ) (state, reason string) {
-	rec, _ := o.snap.Get(ref)
-	if !o.wanted(group, ref) {
-		return catalog.ObservedDelivered, ""
+	p, failures := v.Pending, uint32(0)
+	if v.Received {
+		failures = o.failures.since(failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}, p.GetAttempts())
 	}
-	unreachable := h.GetState() == "unreachable"
-	received := tree.Processed(h, rec.GetRevision()) && Covered(o.own, group, h, ref.Repository)
+	accepted := v.Received && v.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
 	switch {
-	case h.GetCloned():
-		return catalog.ObservedPending, h.GetReason()
-	case h.GetState() == "" || h.GetState() == "unknown":
-		return catalog.ObservedPending, "no report since the root of headquarters was elected"
-	case o.other[group.GetGroup()]:
-		return catalog.ObservedPending, "the group has the catalog of another history, and must accept this one first"
-	case !received && unreachable:
-		return catalog.ObservedOffline, unreachableReason(h)
-	case !received:
-		return catalog.ObservedPending, "has not received the record yet"
-	}
-	p := o.pending(h.GetSite(), ref)
-	failures := o.failures.since(failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}, p.GetAttempts())
-	replaced := p.GetState() == "held" && p.GetPushed() || p.GetState() == refs.Unpublished
-	switch {
-	case p == nil && h.GetPendingFrom() != 0 && rec.GetRevision() >= h.GetPendingFrom():
-		return catalog.ObservedPending, "more refs are pending there than the site lists"
-	case p == nil && h.GetIndexSum() == 0 && h.GetPendingTotal() >= maxHeldListed &&
-		o.mayHold(r, g.GetGroup(), h, rec):
-		return catalog.ObservedPending, "more refs are held there than the site lists"
-	case p.GetState() == "accepted" && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
+	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
 		return catalog.ObservedPending, "does not know yet that fanout took over " + ref.Repository
-	case p == nil, p.GetState() == "accepted", p.GetReferrers():
+	case v.State == states.Unsubscribed, v.Shows(), accepted:
 		return catalog.ObservedDelivered, ""
-	case p.GetState() == "held" && !p.GetDigestUnknown() && p.GetDigest() == catalog.ShownBy(rec, g.GetGroup()):
-		return catalog.ObservedDelivered, "" // what is held is for another wave
-	case unreachable:
+	case v.Cause == status.Cloned:
+		return catalog.ObservedPending, h.GetReason()
+	case states.OfSite(h) == states.SiteUnknown:
+		return catalog.ObservedPending, noReport
+	case v.Cause == status.OtherHistory:
+		return catalog.ObservedPending, "the group has the catalog of another history, and must accept this one first"
+	case states.OfSite(h) == states.Unreachable:
 		return catalog.ObservedOffline, unreachableReason(h)
-	case replaced && g.GetAttempts() > 0:
+	case !v.Received:
+		return catalog.ObservedPending, "has not received the record yet"
+	case v.Cause == status.LeftUnlisted, v.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
+		return catalog.ObservedStaged, v.SiteRef().GetReason()
+	case !v.Certain:
+		return catalog.ObservedPending, v.SiteRef().GetReason()
+	case (v.State == states.Held && p.GetPushed() || v.State == states.Unpublished) && g.GetAttempts() > 0:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
 			ref, shownIn(p))
-	case p.GetState() == "held", p.GetState() == refs.Unpublished:
+	case v.State.Is(states.Held, states.Unpublished):
 		return catalog.ObservedStaged, p.GetReason()
-	case p.GetState() == "drifted":
+	case v.State == states.Drifted:
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
 			p.GetReason())
-	case p.GetState() == "failed" && failures >= failedAttempts && causes.Exact(p.GetTrouble()) == "quota":
+	case v.State == states.Failed && failures >= failedAttempts && causes.Exact(p.GetTrouble()) == "quota":
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p))
-	case p.GetState() == "failed" && failures >= failedAttempts:
+	case v.State == states.Failed && failures >= failedAttempts:
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	}
 	return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, cmp.Or(p.GetReason(), p.GetState()))
@@ -352,34 +358,10 @@ func shownIn(p *treev1.PendingRef) string {
 	return cmp.Or(digests.Short(p.GetDigest()), "nothing")
 }
 
-// wanted reports whether the registries of a group should show a ref.
-func (o *observer) wanted(group *treev1.GroupHealth, ref catalog.Ref) bool {
-	if group.GetGroup() == o.own {
-		return true
-	}
-	demand := group.GetDemand()
-	if g, known := o.snap.Group(group.GetGroup()); known { // without what headquarters does not grant
-		demand = g.GetDemand()
-	}
-	if !catalog.MatchScope(demand, ref.Repository) {
-		return false
-	}
-	path := group.GetGroup()
-	if o.newest[path] == nil {
-		o.newest[path] = o.snap.Newest(group.GetKeep()).For(path).Under(group.GetKeepRule())
-	}
-	return o.newest[path].Has(ref)
-}
-
 // Frozen describes the freeze, of a group or of one above it, that keeps the group from showing a rollout; empty if
 // there is none.
 func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
-	var freezes []*catalogv1.Freeze
-	for path := group; path != ""; path = grouppath.Parent(path) {
-		if f := o.freeze(path); f != nil && !catalog.Excepts(f, r.GetId()) {
-			freezes = append(freezes, f)
-		}
-	}
+	freezes := slices.DeleteFunc(o.fabric.Freezes(group), func(f *catalogv1.Freeze) bool { return catalog.Excepts(f, r.GetId()) })
 	for _, it := range r.GetItems() {
 		if it.GetSupersededBy() != "" {
 			continue
@@ -390,33 +372,4 @@ func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
 		}
 	}
 	return ""
-}
-
-// freeze returns the freeze of a group, without those above it; nil: there is none. It may have ended.
-func (o *observer) freeze(group string) *catalogv1.Freeze {
-	if group == o.own {
-		return o.snap.Freeze()
-	}
-	return o.groups[group].GetFreeze()
-}
-
-// mayHold reports whether a freeze may keep a ref at a site that does not list it, because it lists only the newest of
-// what it holds.
-func (o *observer) mayHold(r *catalogv1.Rollout, group string, h *treev1.SiteHealth, rec *catalogv1.Record) bool {
-	if o.Frozen(r, group) != "" {
-		return true
-	}
-	for path := group; path != ""; path = grouppath.Parent(path) {
-		if catalog.Excepts(o.freeze(path), r.GetId()) {
-			return rec.GetRevision() < h.GetUnlistedBelow()
-		}
-	}
-	return false
-}
-
-// Covered reports whether the report of a site covers a repository. It does not while the site's group still receives
-// the records of repositories that it has just subscribed to.
-func Covered(own string, g *treev1.GroupHealth, h *treev1.SiteHealth, repository string) bool {
-	in := func(s *catalogv1.Scope) bool { return s == nil || catalog.MatchScope(s, repository) }
-	return in(h.GetReceived()) && in(g.GetReceived()) && (g.GetGroup() == own || in(g.GetDemand()))
 }

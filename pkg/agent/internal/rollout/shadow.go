@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -24,8 +25,8 @@ func Watches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository stri
 }
 
 // watches reports whether a site should show a ref, but leaves its tag alone.
-func (o *observer) watches(group *treev1.GroupHealth, h *treev1.SiteHealth, ref catalog.Ref) bool {
-	return Watches(o.takeovers, h, ref.Repository) && o.wanted(group, ref)
+func (o *observer) watches(h *treev1.SiteHealth, ref catalog.Ref) bool {
+	return Watches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
 // takingPart returns the sites of a group for which a rollout waits. onlyWatched means that there are others, but none
@@ -38,8 +39,8 @@ func (o *observer) takingPart(
 		watched, changed := false, false
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if it.GetSupersededBy() == "" && o.wanted(group, ref) {
-				w := o.watches(group, h, ref)
+			if it.GetSupersededBy() == "" && o.fabric.Wants(h.GetGroup(), ref) {
+				w := o.watches(h, ref)
 				watched, changed = watched || w, changed || !w
 			}
 		}
@@ -52,9 +53,7 @@ func (o *observer) takingPart(
 
 // watched returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
 // there, such as Harbor's replication. Otherwise the group is to be skipped.
-func (o *observer) watched(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, group *treev1.GroupHealth,
-) *catalogv1.ObservedGroup {
+func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedStaged}
 	if isUnreleased(g) {
 		return out
@@ -65,15 +64,16 @@ func (o *observer) watched(
 		shows := true
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if it.GetSupersededBy() != "" || !o.wanted(group, ref) {
+			if it.GetSupersededBy() != "" || !o.fabric.Wants(h.GetGroup(), ref) {
 				shows = shows && it.GetSupersededBy() == ""
 				continue
 			}
-			state, reason := o.site(r, g, group, h, ref)
-			switch p := o.pending(h.GetSite(), ref); {
-			case state == catalog.ObservedDelivered && o.showsItself(g, h, ref, p):
+			v := o.verdict(h, ref)
+			switch state, reason := o.site(r, g, h, ref, v); {
+			case v.Shows() && (o.receipt == nil || g.GetGroup() == o.own): // a site signs only what it did itself
 				continue
-			case state == catalog.ObservedPending && p.GetAttempts() == 0 && h.GetState() != "unreachable": // it will compare the tag
+			case state == catalog.ObservedPending && v.Pending.GetAttempts() == 0 && states.OfSite(h) != states.Unreachable:
+				// It will compare the tag.
 				out.State, out.Reason = state, reason
 			default:
 				lacks = true
@@ -92,16 +92,6 @@ func (o *observer) watched(
 		}
 	}
 	return out
-}
-
-// showsItself reports whether a site that only watches is known to show a ref as it should. Where signed receipts are
-// required it never is: the site signs only what it did itself.
-func (o *observer) showsItself(
-	g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, p *treev1.PendingRef,
-) bool {
-	rec, _ := o.snap.Get(ref)
-	return p.GetState() != "accepted" && rec.GetRevision() >= h.GetUnlistedBelow() &&
-		(o.receipt == nil || g.GetGroup() == o.own)
 }
 
 // skipWatched skips the groups that get no tags since their sites are in shadow mode. It reports whether it changed the

@@ -14,6 +14,7 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
@@ -146,9 +147,9 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 				if h.GetRegistryType() == "none" || !grouppath.Within(h.GetGroup(), group) {
 					continue
 				}
-				switch s.SiteRef(view, h, names[i], raw).GetState() {
-				case "unsubscribed", "expired", refs.Accepted, refs.Drifted: // the first includes grants, keep and tag filters
-				case "delivered", refs.Held:
+				switch states.Of(s.SiteRef(view, h, names[i], raw)) {
+				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted: // the first includes grants, keep and tag filters
+				case states.Delivered, states.Held:
 					if h.GetGroup() == group { // what a group below has would still cross the link
 						n.has = with(n.has, h.GetPlatforms())
 					}

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/states"
 )
 
 // SetCloned sets the sites and groups that several agents claim to be, each with the reason for readers. It replaces
@@ -47,7 +49,7 @@ func (t *Table) unlessCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 	h = proto.CloneOf(h)
 	h.Cloned, h.Revision, h.Deferred, h.Reason, h.Trouble, h.StateSince = true, 0, nil, reason, nil, nil
 	if h.State != Unreachable && h.State != Unknown {
-		h.State = "degraded"
+		h.State = string(states.Degraded)
 	}
 	return h
 }

@@ -87,7 +87,7 @@ func (b *backlog) checkExact() {
 	}
 }
 
-var states = []string{"", "waiting", "drifted", "failed", "held", "accepted", "unpublished"}
+var allStates = []string{"", "waiting", "drifted", "failed", "held", "accepted", "unpublished"}
 
 // TestIndex_EveryRefIsKnown: each tier knows the state of each of thousands of refs, old or new, also if a group
 // in between withholds the list.
@@ -99,7 +99,7 @@ func TestIndex_EveryRefIsKnown(t *testing.T) {
 		}
 		for range 3 {
 			for range 5000 {
-				b.publish(rng.IntN(9000), states[rng.IntN(len(states))])
+				b.publish(rng.IntN(9000), allStates[rng.IntN(len(allStates))])
 			}
 			b.send()
 			b.checkExact()
@@ -128,7 +128,7 @@ func TestIndex_NeverDeceives(t *testing.T) {
 		case step%40 == 0: // newer refs take the places of older ones in the list
 			for range 150 {
 				refs = append(refs, b.publish(len(refs), "held"))
-				b.set(refs[rng.IntN(len(refs))], states[1+rng.IntN(5)])
+				b.set(refs[rng.IntN(len(refs))], allStates[1+rng.IntN(5)])
 			}
 			b.report()
 		case rng.IntN(2) == 0:

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -77,7 +78,7 @@ func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
 	h.PendingTotal, h.PendingFrom, h.UnlistedBelow = uint64(l.byName.Len()), 0, 0
-	h.PendingAccepted, h.PendingHeld = l.count("accepted"), l.count("held")
+	h.PendingAccepted, h.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
 	listed := map[string]*treev1.PendingRef{}
 	for _, same := range byState {
 		for _, r := range inTurns(same)[:min(len(same), maxDetailed)] {
@@ -92,7 +93,7 @@ func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 			oldest++
 		}
 		switch {
-		case listed[r.id()] != nil, state == "unpublished": // the site's report counts unpublished pushes
+		case listed[r.id()] != nil, states.Of(r) == states.Unpublished: // the site's report counts unpublished pushes
 		case !open:
 			h.UnlistedBelow = r.GetRevision() + 1
 		case oldest <= maxOldest:
@@ -108,7 +109,7 @@ func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 }
 
 func isOpen(state string) bool {
-	return state != "accepted" && state != "held" && state != "unpublished"
+	return !states.Ref(state).Is(states.Accepted, states.Held, states.Unpublished)
 }
 
 // inTurns orders refs so that each rollout, and the refs that no rollout changes, take turns. So each rollout

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -39,9 +40,9 @@ const (
 // States that a table sets itself.
 const (
 	// Unreachable: the site or group had contact before, or should have had it by now.
-	Unreachable = "unreachable"
+	Unreachable = string(states.Unreachable)
 	// Unknown: there was no contact yet.
-	Unknown = "unknown"
+	Unknown = string(states.SiteUnknown)
 )
 
 // Source is one reporter of health: this site, a member, or a child group.

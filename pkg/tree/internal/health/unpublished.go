@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -17,13 +18,13 @@ const causeDeletion = "deletion-waits"
 // Unpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
 // published yet, or may be one.
 func Unpublished(p *treev1.PendingRef) bool {
-	return p.GetState() == "unpublished" || p.GetState() == "held" &&
+	return states.Of(p) == states.Unpublished || states.Of(p) == states.Held &&
 		(p.GetPushed() || p.GetTrouble().GetCause() == causeDeletion)
 }
 
 // isDrifted reports whether the registry differs from the catalog and the settings leave it like that, as
 // with most deletions.
-func isDrifted(p *treev1.PendingRef) bool { return p.GetState() == "drifted" }
+func isDrifted(p *treev1.PendingRef) bool { return states.Of(p) == states.Drifted }
 
 func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
 	for _, p := range refs {

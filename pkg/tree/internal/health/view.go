@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -40,7 +41,7 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	}
 	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
 	return &treev1.PendingRef{Site: site, Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
-		State: "waiting", Reason: reason, Since: rec.GetPublishedAt()}
+		State: string(states.Waiting), Reason: reason, Since: rec.GetPublishedAt()}
 }
 
 // Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.

@@ -1,0 +1,116 @@
+// Package states has the states of refs and of sites, as agents report them and commands show them. Messages and
+// documents carry them as text, so a newer agent may send one that is not listed here.
+//
+// Package status of the agent decides which state a ref has at a site.
+package states
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Ref is the state of a ref at a site.
+type Ref string
+
+// A site reports these states of the refs that are pending there.
+const (
+	// Waiting means that the tag is not delivered yet, and no worker delivers it now.
+	Waiting Ref = "waiting"
+	// Delivering means that a worker puts the content or the tag.
+	Delivering Ref = "delivering"
+	// Failed means that the last attempt failed. Another one follows.
+	Failed Ref = "failed"
+	// Held means that a rollout, a freeze or an approval keeps the tag as it is for now.
+	Held Ref = "held"
+	// Drifted means that the tag was changed at the site, and the settings say to report that.
+	Drifted Ref = "drifted"
+	// Accepted means that the tag differs from its record, and may stay so.
+	Accepted Ref = "accepted"
+	// Unpublished means that a registry of headquarters has a change that the catalog lacks.
+	Unpublished Ref = "unpublished"
+)
+
+// No site reports these states. They follow from the catalog, and from what a report leaves out.
+const (
+	// Delivered means that a client that may pull at the site gets the whole image, with its signatures. Of a deletion,
+	// it means that the tag is gone.
+	Delivered Ref = "delivered"
+	// Unsubscribed means that the site's group does not want the ref.
+	Unsubscribed Ref = "unsubscribed"
+	// Expired means that headquarters has deleted the tag, so the site need not have it.
+	Expired Ref = "expired"
+	// Unknown means that the site's report does not show what the tag is.
+	Unknown Ref = "unknown"
+	// NoRegistry is the state of every ref at a witness.
+	NoRegistry Ref = "witness"
+)
+
+// Message is a protobuf message with a state.
+type Message interface{ GetState() string }
+
+// Of returns the state in a message about a ref.
+func Of(m Message) Ref { return Ref(m.GetState()) }
+
+// Is reports whether s is one of some states.
+func (s Ref) Is(some ...Ref) bool { return slices.Contains(some, s) }
+
+// HasContent reports whether the site has the image, so that others can get it from there.
+func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
+
+// Left reports whether the ref is not delivered, and stays so until a person or a rollout acts.
+func (s Ref) Left() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
+
+// Missing reports whether a site lacks a ref that it subscribes to.
+func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
+
+// Count counts the sites that subscribe to a ref. All commands that wait for a ref use it.
+type Count struct{ Sites, Delivered, Failed, Left int }
+
+// Add counts a site.
+func (c *Count) Add(s Ref) {
+	switch {
+	case s == Unsubscribed:
+		return
+	case s == Delivered:
+		c.Delivered++
+	case s == Failed:
+		c.Failed++
+	case s.Left():
+		c.Left++
+	}
+	c.Sites++
+}
+
+// Ended reports whether nothing more will happen by itself. Failed sites are retried.
+func (c Count) Ended() bool { return c.Delivered+c.Left >= c.Sites }
+
+// Complete reports whether the ref is delivered everywhere.
+func (c Count) Complete() bool { return c.Delivered >= c.Sites }
+
+// Site is the state of a site as a whole, or of a group.
+type Site string
+
+// The states of sites, from good to bad. docs/operations.md describes them.
+const (
+	Witness     Site = "witness"
+	Synced      Site = "synced"
+	Syncing     Site = "syncing"
+	Behind      Site = "behind"
+	SiteUnknown Site = "unknown"
+	Degraded    Site = "degraded"
+	Conflict    Site = "conflict"
+	Unreachable Site = "unreachable"
+)
+
+var bySeverity = []Site{Witness, Synced, Syncing, Behind, SiteUnknown, Degraded, Conflict, Unreachable}
+
+// OfSite returns the state in a message about a site or a group. One that was never reported is SiteUnknown.
+func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
+
+// Worse reports whether s is worse than another state. A group has the state of its worst site.
+func (s Site) Worse(than Site) bool {
+	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, than), 0)
+}
+
+// Silent reports whether there is no contact with the site now.
+func (s Site) Silent() bool { return s == Unreachable || s == SiteUnknown || s == "" }

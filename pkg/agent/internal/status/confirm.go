@@ -1,0 +1,91 @@
+package status
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/trust"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Confirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
+// changed since, so it is worth asking.
+func Confirmable(s *adminv1.SiteRef) bool {
+	return states.Of(s).Is(states.Delivered, states.Held, states.Expired)
+}
+
+// Confirm corrects the state of a record at a site by the answer of the site itself. own is the reader's group.
+func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own string) {
+	want, shown := s.GetDigest(), r.Digest
+	if r.Asked {
+		shown = r.Shown
+	}
+	if shown == r.Digest && shown == s.GetWant() {
+		s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
+	}
+	switch {
+	case states.Of(s) == states.Expired:
+		if s.Digest, s.Confirmed = shown, r.Asked; shown != "" && shown == s.GetWant() {
+			s.State, s.Trouble = string(states.Delivered), nil
+		}
+		return
+	case shown == want:
+		s.Confirmed = r.Asked
+		return
+	case r.Revision > record.GetRevision() && grouppath.Parent(own) != "", !r.Asked && r.Revision == 0:
+		return // the site has news that are not known here, or knows nothing itself
+	}
+	s.Digest, s.Confirmed, s.Trouble = shown, r.Asked, nil
+	set := func(state states.Ref, t *treev1.Trouble) {
+		s.State, s.Reason, s.Trouble = string(state), t.GetSummary(), t
+	}
+	rec := catalog.Project(record, s.GetGroup())
+	fanouts := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
+	switch {
+	case catalog.Purges(record, shown):
+		s.State, s.Purge, s.Reason = string(states.Waiting), view.PurgeWaits, DescribeChange(shown)
+	case want == "" && (!fanouts || grouppath.Parent(s.GetGroup()) == ""):
+		s.Reason = "the tag was set there after its deletion" // which is carried out
+	case catalog.Optional(rec):
+		if set(states.Expired, causes.Expired(catalog.RefOf(record), true)); catalog.Tombstone(record) {
+			s.Trouble.Mend = "" // there is nothing to undo
+		}
+	case r.Accepted:
+		set(states.Accepted, causes.DifferenceAccepted())
+	case r.Digest == want:
+		s.State, s.Reason = string(states.Waiting), DescribeChange(shown)
+	case r.Revision < record.GetRevision():
+		set(states.Waiting, otherImage(s, own))
+	default:
+		set(states.Drifted, otherImage(s, own))
+	}
+}
+
+// otherImage is the problem of a site that took another image for the one that headquarters published, or none.
+func otherImage(s *adminv1.SiteRef, own string) *treev1.Trouble {
+	what := "shows another image than headquarters published"
+	if s.GetDigest() == "" {
+		what = "does not show the image that headquarters published"
+	}
+	fix := "run fanoutctl doctor at " + s.GetSite()
+	if s.GetGroup() != own {
+		fix = "check the agents of " + grouppath.Parent(s.GetGroup()) + ": they, or a group above them, pass on other records than " +
+			"headquarters published; signed records prevent that"
+	}
+	return causes.New(causes.CauseOtherImage, "the site itself says that it "+what, fix)
+}
+
+// DescribeChange describes what a registry shows that its agent has not processed yet.
+func DescribeChange(digest string) string {
+	if digest == "" {
+		return "its registry does not have it now, which the agent is about to check"
+	}
+	return "its registry shows " + digest + " now, which the agent is about to check"
+}

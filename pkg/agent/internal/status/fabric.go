@@ -1,0 +1,97 @@
+package status
+
+import (
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Reports are the reports of groups and sites at one moment. tree.HealthView implements it.
+type Reports interface {
+	Group(path string) *treev1.GroupHealth
+	Pending(site string, ref catalog.Ref) *treev1.PendingRef
+}
+
+// Fabric is what an agent knows of its group and of those below. It gathers the arguments of Of, so that all readers
+// judge by the same facts.
+type Fabric struct {
+	Own     string // the agent's group
+	Now     time.Time
+	Desired *desired.View
+	Reports Reports
+	// OtherHistory reports whether the catalog of a group is not in the history of the agent's.
+	OtherHistory func(*treev1.GroupHealth) bool
+}
+
+// At returns the state of a ref at a site. Its record is nil if the catalog has none.
+func (f Fabric) At(h *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
+	return f.With(Report{Site: h, Pending: f.Reports.Pending(h.GetSite(), ref)}, ref, record)
+}
+
+// With is At for a given report, such as the one that this site would send now.
+func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdict {
+	if record == nil {
+		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
+	}
+	snap, path := f.Desired.Catalog(), r.Site.GetGroup()
+	health := f.Reports.Group(path)
+	g := Group{
+		Unsubscribed: f.unsubscribed(path, record),
+		Receiving:    !includes(health.GetReceived(), ref.Repository),
+		OtherHistory: f.OtherHistory(health),
+		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
+	}
+	if path != f.Own {
+		g.Receiving = g.Receiving || !includes(health.GetDemand(), ref.Repository)
+		if grouppath.Parent(f.Own) != "" {
+			g.KnownUpTo = snap.Reached().GetRevision()
+		}
+	}
+	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
+	g.Frozen, r.Lapsed = freeze != nil, snap.Lapsed(ref, r.Site.GetSite())
+	return Of(record, g, r)
+}
+
+// Wants reports whether the registries of a group should follow the record of a ref.
+func (f Fabric) Wants(group string, ref catalog.Ref) bool {
+	record, ok := f.Desired.Catalog().Get(ref)
+	if !ok {
+		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
+	}
+	return f.unsubscribed(group, record) == None
+}
+
+func (f Fabric) unsubscribed(group string, record *catalogv1.Record) Cause {
+	switch ref := catalog.RefOf(record); {
+	case !f.Desired.SubscribedAt(group, ref.Repository):
+		return NotSubscribed
+	case catalog.Tombstone(record) || f.Desired.KeptAt(group, ref):
+		return None
+	case !f.Desired.SelectedAt(group, ref):
+		return NotSelected
+	}
+	return NotKept
+}
+
+// Freeze returns the freeze of a group, or nil. It may have ended.
+func (f Fabric) Freeze(group string) *catalogv1.Freeze {
+	if group == f.Own {
+		return f.Desired.Catalog().Freeze()
+	}
+	return f.Reports.Group(group).GetFreeze()
+}
+
+// Freezes returns the freezes of a group and of those above it, as far as they are known.
+func (f Fabric) Freezes(group string) (all []*catalogv1.Freeze) {
+	for ; group != ""; group = grouppath.Parent(group) {
+		if freeze := f.Freeze(group); freeze != nil {
+			all = append(all, freeze)
+		}
+	}
+	return all
+}

@@ -1,0 +1,51 @@
+package status
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// AddPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
+// older agent also reports that it has deleted the tag.
+func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
+	if !catalog.IsPurge(rec) || states.Of(s).Is(states.Unsubscribed, states.Unknown) {
+		return
+	}
+	report, revision, deleted := h.GetPurges(), rec.GetRevision(), states.Of(s) == states.Delivered
+	set := func(state states.Ref, purge, reason string, t *treev1.Trouble) {
+		s.State, s.Purge, s.Reason, s.Trouble = string(state), purge, reason, t
+	}
+	open := new(treev1.OpenPurge)
+	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
+		open = report.GetOpen()[i]
+	}
+	switch state, t := open.GetState(), open.GetTrouble(); {
+	case slices.Contains(report.GetDone(), revision) && deleted:
+		s.Purge = view.Purged
+	case state == view.PurgeAwaitsGC && deleted:
+		set(states.Delivered, state, "the image is deleted; its layers stay until the registry's garbage collection", nil)
+	case state == view.PurgeKept:
+		set(states.Accepted, state, "the image stays, since another tag or a pin has it", nil)
+	case states.OfSite(h).Silent() && !deleted:
+		s.Purge = view.PurgeWaits
+	case state == view.PurgeRefused:
+		set(states.Failed, state, t.GetSummary(), t)
+	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
+		t = causes.PurgeUnknown(h.GetSite())
+		set(states.Accepted, view.PurgeTooOld, t.GetSummary(), t)
+	case t != nil:
+		set(states.Waiting, view.PurgeWaits, t.GetSummary(), t)
+	case deleted:
+		set(states.Waiting, view.PurgeWaits, "the tag is deleted, and the image is not removed yet", nil)
+	default:
+		s.Purge = view.PurgeWaits
+	}
+}
