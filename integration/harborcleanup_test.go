@@ -315,9 +315,9 @@ func retention(template, decoration, tags string) map[string]any {
 	}
 	rule := map[string]any{"action": "retain", "template": template, "tag_selectors": selector(decoration, tags),
 		"scope_selectors": map[string]any{"repository": selector("repoMatches", "**")}}
-	if template == "always" {
-		rule["tag_selectors"].([]map[string]string)[0]["extras"] = `{"untagged": false}`
-	} else {
+	// As in the manual, no rule selects untagged artifacts.
+	rule["tag_selectors"].([]map[string]string)[0]["extras"] = fmt.Sprintf(`{"untagged": %t}`, decoration == "excludes")
+	if template != "always" {
 		rule["params"] = map[string]int{template: 3}
 	}
 	return rule

@@ -2,7 +2,8 @@
 // says what to change. "fanoutctl harbor setup" and "fanoutctl doctor" both use it.
 //
 // Harbor applies retention to each repository that a rule names. There it deletes every image that no rule retains
-// and that has no immutable tag. An image is as new as its newest tag.
+// and that has no immutable tag. An image is as new as its newest tag. Untagged artifacts count like images, and so do
+// cosign's attestations and SBOMs. Signatures do not.
 package tagrules
 
 import (
@@ -43,6 +44,10 @@ type Repository struct {
 	Images [][]string
 	// Moving are tags that have had several images.
 	Moving []string
+	// Untagged means that images lose their last tag when it moves, and stay as untagged artifacts.
+	Untagged bool
+	// Attached are the tags of cosign's attestations and SBOMs that one image can have. Harbor counts each as an artifact.
+	Attached []string
 	// Staged means that a rollback may move or delete its tags.
 	Staged bool
 	// Pins and Holds report whether it has tags of that kind.
@@ -125,7 +130,8 @@ func examples(p Project) (out []Repository) {
 				newest = append(newest, tag)
 			}
 		}
-		out = append(out, Repository{Name: name, Images: [][]string{newest}, Moving: []string{"latest"}})
+		out = append(out, Repository{Name: name, Images: [][]string{newest}, Moving: []string{"latest"},
+			Untagged: true})
 	}
 	return out
 }
@@ -143,7 +149,7 @@ func (c repoCase) judge() []Finding {
 		return c.own()
 	}
 	return []Finding{c.fights(), c.retainsTooFew(), c.losesNewest(), c.ownTagsRetained(), c.redated(),
-		c.ownTagsImmutable(), c.blocks()}
+		c.countsUntagged(), c.keepsUntagged(), c.ownTagsImmutable(), c.blocks()}
 }
 
 // retained returns among how many of the newest images an image with some tags must be, to be safe from retention.
@@ -157,17 +163,45 @@ func (c repoCase) retained(tags ...string) (n int) {
 		case r.template == always:
 			return unlimited
 		case r.template == latestPushed:
-			n = max(n, r.n)
+			n = max(n, r.n/c.places(r))
 		}
 	}
 	return n
+}
+
+// places returns how many of a rule's places one image can take, with its attestations.
+func (c repoCase) places(r rule) int {
+	n := 1
+	for _, tag := range c.Attached {
+		if r.selects(tag) {
+			n++
+		}
+	}
+	return n
+}
+
+// whole is retained for an image together with its attestations.
+func (c repoCase) whole(tags []string) int {
+	n := c.retained(tags...)
+	for _, tag := range c.Attached {
+		n = min(n, c.retained(tag))
+	}
+	return n
+}
+
+// attachedNote explains why a rule retains fewer images than its number says, or is empty.
+func (c repoCase) attachedNote() string {
+	if len(c.Attached) == 0 {
+		return ""
+	}
+	return "; Harbor takes each of cosign's tags .att and .sbom for an artifact of its own"
 }
 
 // allRetained returns how many of the newest images are safe from retention, whichever tags they have.
 func (c repoCase) allRetained() int {
 	n := unlimited
 	for _, tags := range c.Images {
-		n = min(n, c.retained(tags...))
+		n = min(n, c.whole(tags))
 	}
 	return n
 }
@@ -183,7 +217,8 @@ func (c repoCase) deleting() rule {
 // newest returns a rule that retains a number of the newest images. It must name no further repositories, since Harbor
 // would begin to delete in them.
 func (c repoCase) newest(n int) rule {
-	return rule{latestPushed, n, c.deleting().repositories, selector{c.ownPattern(), true}}
+	return rule{template: latestPushed, n: n * (1 + len(c.Attached)), repositories: c.deleting().repositories,
+		tags: selector{c.ownPattern(), true}}
 }
 
 func (c repoCase) own() (out []Finding) {
@@ -210,12 +245,13 @@ func (c repoCase) fights() Finding {
 		then = "reports them as drift"
 	}
 	if keep > 0 {
-		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " + c.newest(keep).String()
+		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " + c.newest(keep).advice()
 	} else if n > 0 {
 		fix += fmt.Sprintf(", or subscribe.keep: %d", n)
 	}
 	return Finding{Fix: fix, Problem: fmt.Sprintf(
-		"the rule %s deletes images that this site must have, and after each run the agent %s", c.deleting(), then)}
+		"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deleting(), then,
+		c.attachedNote())}
 }
 
 // retainsTooFew finds a rule that overrules subscribe.keep.
@@ -225,14 +261,15 @@ func (c repoCase) retainsTooFew() Finding {
 		return Finding{}
 	}
 	return Finding{
-		Problem: fmt.Sprintf("the rule %s can retain fewer than the %d images of subscribe.keep", c.deleting(), keep),
-		Fix:     "lower subscribe.keep, or add the rule " + c.newest(keep).String()}
+		Problem: fmt.Sprintf("the rule %s can retain fewer than the %d images of subscribe.keep%s", c.deleting(), keep,
+			c.attachedNote()),
+		Fix: "lower subscribe.keep, or add the rule " + c.newest(keep).advice()}
 }
 
 // losesNewest finds a rule by age, by pulls or for other tags, which can delete the newest image.
 func (c repoCase) losesNewest() Finding {
 	// With subscribe.keep, another finding asks for a rule that retains more.
-	if len(c.Images) == 0 || c.retained(c.Images[0]...) > 0 || c.cfg.Subscribe.Keep > 0 {
+	if len(c.Images) == 0 || c.whole(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
 		return Finding{}
 	}
 	then := "the agent delivers it again after each run"
@@ -242,8 +279,8 @@ func (c repoCase) losesNewest() Finding {
 			then = "the deletion is propagated to all sites"
 		}
 	}
-	return Finding{Fix: "add the rule " + c.newest(1).String(), Problem: fmt.Sprintf(
-		"the rule %s can delete the newest image of a repository, and then %s", c.deleting(), then)}
+	return Finding{Fix: "add the rule " + c.newest(1).advice(), Problem: fmt.Sprintf(
+		"the rule %s can delete the newest image of a repository, and then %s%s", c.deleting(), then, c.attachedNote())}
 }
 
 // ownTags returns examples of fanout's tags that the repository has. If it has none, it can still get a pin.
@@ -276,14 +313,16 @@ func (c repoCase) ownTagsRetained() Finding {
 	var does, fixes []string
 	r, counted := find(c.retention, func(r rule) bool { return r.counts() && r.selects(c.ownTags()...) })
 	if counted && c.allRetained() < unlimited {
-		does, fixes = append(does, "counts"), append(fixes, "let that rule exclude the tags "+c.ownPattern())
+		does, fixes = append(does, "counts"), append(fixes,
+			"let that rule exclude the tags "+c.ownPattern()+" with "+box+" ticked")
 	}
 	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retained(tag) < unlimited }) {
 		if len(does) == 0 {
 			r = c.deleting()
 		}
 		does = append(does, "can delete")
-		fixes = append(fixes, "add the rule "+rule{always, 0, r.repositories, selector{pattern: c.ownPattern()}}.String())
+		keeps := rule{template: always, repositories: r.repositories, tags: selector{pattern: c.ownPattern()}}
+		fixes = append(fixes, "add the rule "+keeps.advice())
 	}
 	if len(does) == 0 {
 		return Finding{}
@@ -303,7 +342,43 @@ func (c repoCase) redated() Finding {
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
 			"newest release", c.deleting(), phrase.Count(c.Redated, "pinned image"), c.Name),
-		Fix: fmt.Sprintf("let the rule retain %d artifacts", n+c.Redated)}
+		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.places(c.deleting()))}
+}
+
+// countsUntagged finds a rule in which untagged artifacts take the places of releases. There can be any number of them.
+func (c repoCase) countsUntagged() Finding {
+	counts := func(r rule) bool { return r.template == latestPushed && r.untagged }
+	r, found := find(c.retention, counts)
+	if !found || !c.Untagged {
+		return Finding{}
+	}
+	wanted := c.allRetained()
+	if keep := c.cfg.Subscribe.Keep; keep > 0 {
+		wanted = min(wanted, keep)
+	}
+	others := c
+	others.retention = slices.Clone(c.retention)
+	for i, r := range others.retention {
+		if counts(r) {
+			others.retention[i].n = min(r.n, c.places(r)) // only the newest image is safe
+		}
+	}
+	if others.allRetained() >= wanted {
+		return Finding{}
+	}
+	return Finding{Fix: r.leaveUntagged(), Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
+		"deletes releases to retain the images that a moving tag has left", r)}
+}
+
+// keepsUntagged finds a rule that is meant for fanout's tags, and retains all untagged artifacts, too.
+func (c repoCase) keepsUntagged() Finding {
+	r, found := find(c.retention, func(r rule) bool {
+		return r.template == always && r.untagged && !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
+	})
+	if !found {
+		return Finding{}
+	}
+	return Finding{Fix: r.leaveUntagged(), Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r)}
 }
 
 // ownTagsImmutable finds a rule under which pins and holds can't end.

@@ -13,7 +13,7 @@ import (
 )
 
 // parse reads rules of the form "TEMPLATE NUMBER TAGS REPOSITORIES", separated by semicolons. A pattern that begins with
-// ! excludes, and a template that begins with # is disabled.
+// ! excludes, and a template that begins with # is disabled. A rule selects untagged artifacts if its template ends with +.
 func parse(text string) (retention, immutable []harbor.TagRule) {
 	selector := func(pattern, matches, excludes string) []harbor.Selector {
 		if rest, found := strings.CutPrefix(pattern, "!"); found {
@@ -27,7 +27,9 @@ func parse(text string) (retention, immutable []harbor.TagRule) {
 		tags, repositories := "**", "**"
 		_, _ = fmt.Sscan(one, &r.Template, &n, &tags, &repositories) // the last fields may be left out
 		r.Template, r.Disabled = strings.CutPrefix(r.Template, "#")
-		r.Params, r.Tags = map[string]any{r.Template: n}, selector(tags, "matches", "excludes")
+		template, untagged := strings.CutSuffix(r.Template, "+")
+		r.Template, r.Params, r.Tags = template, map[string]any{template: n}, selector(tags, "matches", "excludes")
+		r.Tags[0].Extras = fmt.Sprintf(`{"untagged":%t}`, untagged != strings.HasPrefix(tags, "!"))
 		r.Scope = map[string][]harbor.Selector{"repository": selector(repositories, "repoMatches", "repoExcludes")}
 		if r.Template == "immutable" {
 			immutable = append(immutable, r)
@@ -52,6 +54,7 @@ func TestJudge(t *testing.T) {
 		return []Repository{r}
 	}
 	plain, pinned, own := web(Repository{}), web(Repository{Pins: true}), []Repository{{Name: "held", Own: true}}
+	leaves, attested := web(Repository{Untagged: true}), web(Repository{Attached: []string{"sha256-0a.att"}})
 	for _, tt := range []struct {
 		name         string
 		cfg          *config.Config
@@ -100,6 +103,23 @@ func TestJudge(t *testing.T) {
 		{"holds, as advised", accepts, "latestPushedK 3 !fanout-*; always 0 fanout-*", web(Repository{Holds: true}), nil},
 		{"some pins look new", hq, advised, web(Repository{Pins: true, Redated: 2}), nil},
 		{"pins fill all places", hq, advised, web(Repository{Pins: true, Redated: 3}), []string{"3 pinned images of web|retain 6"}},
+
+		{"untagged images are counted", below("repair", 3), "latestPushedK+ 3 !fanout-pin.*; always 0 fanout-pin.*", leaves,
+			[]string{`counts untagged artifacts|tick the box "untagged artifacts"`}},
+		{"the defaults of the web page", accepts, "latestPushedK+ 3 v*; always 0 fanout-pin.*", leaves,
+			[]string{`counts untagged artifacts|clear the box "untagged artifacts"`}},
+		{"no image loses its tag", accepts, "latestPushedK+ 3 v*; always 0 fanout-pin.*", plain, nil},
+		{"another rule retains enough", below("repair", 3), "latestPushedK+ 5 v*; " + advised, leaves, nil},
+		{"untagged images stay forever", accepts, "latestPushedK 3 !fanout-pin.*; always+ 0 fanout-pin.*", plain,
+			[]string{`every untagged image forever|clear the box`}},
+		{"the advice names the box", accepts, "nDaysSinceLastPush 7", pinned, []string{
+			`excluding fanout-pin.*" with the box "untagged artifacts" ticked`, `matching fanout-pin.*" with the box "untagged artifacts" cleared`}},
+		{"attestations are counted", below("repair", 3), advised, attested, []string{"delivers them again|.att|most recently pushed 6"}},
+		{"room for attestations", below("repair", 3), "latestPushedK 6 !fanout-pin.*; always 0 fanout-pin.*", attested, nil},
+		{"attestations are deleted", below("repair", 3), "latestPushedK 3 v*; always 0 fanout-pin.*", attested, []string{"delivers them again"}},
+		{"web/** does not match web", repairs, "latestPushedK 1 ** web/**", plain, nil},
+		{"** in braces is *", repairs, "latestPushedK 1 ** {**/web,api}", plain, nil},
+		{"! does not negate a class", hq, "latestPushedK 3 v[!0]*; always 0 fanout-pin.*", plain, []string{"newest image"}},
 
 		{"immutable versions", repairs, "immutable 0 v*", pinned, []string{"latent|purges"}},
 		{"immutable tags that nobody has", repairs, "immutable 0 rel-*", pinned, nil},

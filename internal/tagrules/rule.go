@@ -2,13 +2,15 @@ package tagrules
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"math"
 	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/bmatcuk/doublestar/v4"
+	"github.com/bmatcuk/doublestar"
+	linear "github.com/bmatcuk/doublestar/v4"
 
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -21,6 +23,10 @@ const (
 	unlimited = math.MaxInt
 	// maxPattern bounds a pattern in a text.
 	maxPattern = 80
+	// maxStars bounds the stars of a pattern that is matched as Harbor does. That takes exponential time.
+	maxStars = 12
+	// box is the label of a rule's box on Harbor's web page.
+	box = `the box "untagged artifacts"`
 )
 
 // templates are the templates of retention rules, in the words of Harbor's web page.
@@ -37,6 +43,7 @@ type rule struct {
 	template           string
 	n                  int
 	repositories, tags selector
+	untagged           bool // it selects all artifacts without a tag, whatever its pattern
 }
 
 // selector selects the names that match a pattern, or all others.
@@ -49,7 +56,7 @@ type selector struct {
 func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
 	for _, r := range all {
 		n, _ := r.Params[r.Template].(float64)
-		x := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags)}
+		x := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags), selectsUntagged(r.Tags)}
 		if !r.Disabled && x.repositories.selects(repository) {
 			rules = append(rules, x)
 		}
@@ -65,8 +72,23 @@ func selectorOf(list []harbor.Selector) selector {
 	return selector{cmp.Or(list[0].Pattern, "**"), strings.HasSuffix(strings.ToLower(list[0].Decoration), "excludes")}
 }
 
+// selectsUntagged reads the box. With "excluding", a tick leaves untagged artifacts out. A rule from before the box
+// selects them.
+func selectsUntagged(tags []harbor.Selector) bool {
+	var extras struct{ Untagged bool }
+	if len(tags) == 0 || json.Unmarshal([]byte(tags[0].Extras), &extras) != nil {
+		return true
+	}
+	return extras.Untagged != selectorOf(tags).excludes
+}
+
+// selects matches with Harbor's version of doublestar. There a/** does not match a, and [!0] matches ! and 0.
 func (s selector) selects(name string) bool {
-	matches, _ := doublestar.Match(s.pattern, name) // a malformed pattern matches nothing
+	match := doublestar.Match
+	if strings.Count(s.pattern, "*") > maxStars {
+		match = linear.Match
+	}
+	matches, _ := match(s.pattern, name) // a malformed pattern matches nothing
 	return matches != s.excludes
 }
 
@@ -106,6 +128,22 @@ func (r rule) String() string {
 		what = "immutable tags"
 	}
 	return fmt.Sprintf(`"for the repositories %s, %s %s"`, r.repositories, what, r.tags)
+}
+
+// advice returns a rule that is to be added. It leaves out untagged artifacts.
+func (r rule) advice() string {
+	if r.tags.excludes {
+		return r.String() + " with " + box + " ticked"
+	}
+	return r.String() + " with " + box + " cleared"
+}
+
+// leaveUntagged returns the change after which a rule selects no untagged artifacts.
+func (r rule) leaveUntagged() string {
+	if r.tags.excludes {
+		return "tick " + box + " in that rule, so that it excludes them"
+	}
+	return "clear " + box + " in that rule"
 }
 
 // find returns the first rule with a property.

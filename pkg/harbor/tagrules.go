@@ -23,6 +23,8 @@ type Selector struct {
 	// Decoration is matches or excludes for tags, and repoMatches or repoExcludes for repositories.
 	Decoration string `json:"decoration"`
 	Pattern    string `json:"pattern"`
+	// Extras is JSON. In a retention rule it has the box "untagged artifacts", as in {"untagged": true}.
+	Extras string `json:"extras,omitempty"`
 }
 
 // ProjectDetails is a project with its settings.

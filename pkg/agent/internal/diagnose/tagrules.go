@@ -80,7 +80,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 func (d *Doctor) usage(skipped *int) tagrules.Usage {
 	snap, held := d.Desired.Catalog(), d.holdTags()
 	kept := func(raw *catalogv1.Record) bool {
-		return !catalog.Tombstone(raw) && catalog.SignedDigest(raw.GetTag()) == "" && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
+		return !catalog.Tombstone(raw) && !isSignature(raw.GetTag()) && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
 	}
 	used, read := tagrules.Usage{}, map[string]int{}
 	for repo := range snap.Repositories("**") {
@@ -93,9 +93,9 @@ func (d *Doctor) usage(skipped *int) tagrules.Usage {
 			}
 			records := slices.Collect(snap.Repository(repo))
 			read[project] += len(records)
-			records = slices.DeleteFunc(records, func(raw *catalogv1.Record) bool { return !kept(raw) })
-			x := describeRepository(records, d.Config.Group)
+			x := describeRepository(records, kept, d.Config.Group)
 			r.Images, r.Moving, r.Pins, r.Redated = x.Images, x.Moving, x.Pins, x.Redated
+			r.Untagged, r.Attached = x.Untagged, x.Attached
 			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
 			return true
 		}
@@ -107,6 +107,11 @@ func (d *Doctor) usage(skipped *int) tagrules.Usage {
 		}
 	}
 	return used
+}
+
+// isSignature reports whether Harbor shows a tag as a part of its image. Retention does not count these.
+func isSignature(tag string) bool {
+	return catalog.SignedDigest(tag) != "" && strings.HasSuffix(tag, ".sig")
 }
 
 // holdTags returns the teams' repositories that have tags of holds.
@@ -121,11 +126,21 @@ func (d *Doctor) holdTags() map[string]bool {
 }
 
 // describeRepository returns the images, moving tags and pins that a group has of the records of a repository.
-func describeRepository(records []*catalogv1.Record, group string) (r tagrules.Repository) {
+func describeRepository(
+	records []*catalogv1.Record, kept func(*catalogv1.Record) bool, group string,
+) (r tagrules.Repository) {
+	tagged := map[string]bool{} // also by tags that the group does not keep: those images are older than the kept ones
+	for _, rec := range records {
+		if !catalog.Tombstone(rec) {
+			tagged[catalog.ShownBy(rec, group)] = true
+		}
+	}
+	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !kept(rec) })
 	slices.SortFunc(records, catalog.CompareAge)
 	place := map[string]int{} // of a digest in r.Images
 	var pins []*catalogv1.Record
 	var newest time.Time
+	var earlier, attached []string // the digests that tags had before, and the tags of attestations
 	for _, rec := range records {
 		digest := catalog.ShownBy(rec, group)
 		if catalog.PinnedDigest(rec.GetTag()) != "" {
@@ -133,6 +148,11 @@ func describeRepository(records []*catalogv1.Record, group string) (r tagrules.R
 			continue
 		}
 		if digest == "" || catalog.Expired(rec) {
+			continue
+		}
+		earlier = append(earlier, rec.GetHistory()...)
+		if catalog.SignedDigest(rec.GetTag()) != "" {
+			attached = append(attached, rec.GetTag())
 			continue
 		}
 		if len(r.Images) == 0 {
@@ -146,11 +166,24 @@ func describeRepository(records []*catalogv1.Record, group string) (r tagrules.R
 			r.Moving = append(r.Moving, rec.GetTag())
 		}
 	}
-	r.Pins = len(pins) > 0
+	r.Pins, r.Attached = len(pins) > 0, attachedToOne(attached, len(r.Images))
+	r.Untagged = slices.ContainsFunc(earlier, func(digest string) bool { return !tagged[digest] })
 	for _, pin := range pins {
 		if place[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newest) {
 			r.Redated++
 		}
 	}
 	return r
+}
+
+// attachedToOne returns examples of the attestations and SBOMs that one of some images can have. Each platform of an
+// image can have its own.
+func attachedToOne(tags []string, images int) (out []string) {
+	for _, kind := range []string{".att", ".sbom"} {
+		of := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })
+		if images > 0 {
+			out = append(out, of[:(len(of)+images-1)/images]...)
+		}
+	}
+	return out
 }

@@ -34,8 +34,16 @@ func TestDescribeRepository(t *testing.T) {
 	for _, image := range []string{"0", "2", "3"} { // only 2 is older and has a tag
 		add("", image)
 	}
+	all := func(*catalogv1.Record) bool { return true }
 	want := tagrules.Repository{Images: [][]string{{"latest", "v3"}, {"v2"}, {"v1"}}, Moving: []string{"latest"}, Pins: true, Redated: 1}
-	if diff := cmp.Diff(want, describeRepository(records, "hq/gd")); diff != "" {
+	if diff := cmp.Diff(want, describeRepository(records, all, "hq/gd")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+
+	add("nightly", "5").History = []string{digest("4")}
+	attestation := add(catalog.SignatureTags(digest("3"))[1], "6").Tag
+	if got := describeRepository(records, all, "hq/gd"); !got.Untagged || len(got.Images) != 4 ||
+		!cmp.Equal(got.Attached, []string{attestation}) {
+		t.Errorf("with a nightly build and an attestation: %+v", got)
 	}
 }
