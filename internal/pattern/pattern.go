@@ -90,9 +90,9 @@ func (k Kind) Check(pattern string) error {
 		switch {
 		case flaw == "":
 		case one == pattern:
-			return fmt.Errorf("no %s can match %s: it %s", noun, quote(pattern), flaw)
+			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), flaw, RegexpHint(pattern))
 		default:
-			return fmt.Errorf("no %s can match %s in %s: it %s", noun, quote(one), quote(pattern), flaw)
+			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(one), quote(pattern), flaw, RegexpHint(one))
 		}
 	}
 	return nil

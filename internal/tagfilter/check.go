@@ -23,9 +23,10 @@ var (
 	// wildVersion matches what other programs read as a range, such as 2.x.
 	wildVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
 	// cosign matches the start of the tags that follow an image.
-	cosign = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
-	number = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
-	suffix = regexp.MustCompile(`[0-9][-+_]`)
+	cosign     = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
+	number     = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
+	longNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){3}`)
+	suffix     = regexp.MustCompile(`[0-9][-+_]`)
 )
 
 // Check returns an error, with the fix, if an entry can't do what its author meant.
@@ -36,11 +37,16 @@ func Check(text string) error {
 		return errors.New("has an empty entry; write a pattern such as v*, or a range in quotes such as \">=2.0 <3\"")
 	case len(text) > maxEntry:
 		return fmt.Errorf("%.40q has %d bytes; write at most %d", text, len(text), maxEntry)
+	case err != nil && longNumber.MatchString(text):
+		return fmt.Errorf("%q is not a range of versions; write at most three numbers in each bound", text)
 	case err != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
 	case e.versions == nil:
-		return checkPattern(text)
+		if err := checkPattern(text); err != nil {
+			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
+		}
+		return nil
 	case suffix.MatchString(e.bounds):
 		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
 			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)

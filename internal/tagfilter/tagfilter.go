@@ -23,6 +23,19 @@ const MaxBytes = 16 << 10
 // For returns the function that reports whether a filter selects a tag of a repository. It is nil if the filter
 // does not limit that repository.
 func For(f *catalogv1.TagFilter, repository string) func(tag string) bool {
+	return selecting(f, repository, false)
+}
+
+// ForShort is For as releases up to 0.3.0 have it: a tag for which IsLong holds is no version. The catalog's state
+// machine uses it, so it can't change.
+func ForShort(f *catalogv1.TagFilter, repository string) func(tag string) bool {
+	return selecting(f, repository, true)
+}
+
+// IsLong reports whether a tag is a version with more than three numbers, or with a suffix such as .Final.
+func IsLong(tag string) bool { return !versionTag.MatchString(tag) && longVersionTag.MatchString(tag) }
+
+func selecting(f *catalogv1.TagFilter, repository string, short bool) func(tag string) bool {
 	var rules []rule
 	for _, r := range f.GetRules() {
 		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matches(p, repository) }) {
@@ -35,7 +48,9 @@ func For(f *catalogv1.TagFilter, repository string) func(tag string) bool {
 	if slices.ContainsFunc(rules, func(r rule) bool { return len(r.include)+len(r.exclude) == 0 }) {
 		return nil
 	}
-	return func(tag string) bool { return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag) }) }
+	return func(tag string) bool {
+		return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag, short) })
+	}
 }
 
 type rule struct{ include, exclude []entry }
@@ -53,9 +68,11 @@ func newRule(include, exclude []string) (r rule) {
 	return r
 }
 
-func (r rule) selects(tag string) bool {
-	return (len(r.include) == 0 || slices.ContainsFunc(r.include, func(e entry) bool { return e.matches(tag, false) })) &&
-		!slices.ContainsFunc(r.exclude, func(e entry) bool { return e.matches(tag, true) })
+func (r rule) selects(tag string, short bool) bool {
+	listed := func(list []entry, excludes bool) bool {
+		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, excludes, short) })
+	}
+	return (len(r.include) == 0 || listed(r.include, false)) && !listed(r.exclude, true)
 }
 
 // entry is a pattern, a range, or both.
@@ -65,12 +82,13 @@ type entry struct {
 	bounds   string // the text of versions
 }
 
-func isRange(text string) bool {
+// IsRange reports whether an entry is a range of versions.
+func IsRange(text string) bool {
 	return strings.IndexAny(text, "<>=~^") == 0 || strings.HasPrefix(text, "!=")
 }
 
 func parse(text string) (e entry, err error) {
-	if !isRange(text) {
+	if !IsRange(text) {
 		return entry{pattern: text}, nil
 	}
 	e.bounds = text
@@ -83,20 +101,36 @@ func parse(text string) (e entry, err error) {
 	return e, nil
 }
 
-// versionTag matches a tag that is a version, with its numbers and its suffix.
-var versionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){0,2})([-_].+)?$`)
+var (
+	// versionTag matches a tag that is a version, with its numbers and its suffix.
+	versionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){0,2})([-_].+)?$`)
+	// longVersionTag matches further versions, with their first three numbers, the other numbers and the suffix. It
+	// needs a dot, since the hash of a commit may also begin with digits.
+	longVersionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){1,2})((?:\.[0-9]+)*)([-_].+|\.?[A-Za-z].*)?$`)
+)
 
-// matches reports whether a tag matches. anySuffix applies to a range without a pattern.
-func (e entry) matches(tag string, anySuffix bool) bool {
+// matches reports whether a tag matches. In an exclusion, a range without a pattern matches any suffix.
+func (e entry) matches(tag string, excludes, short bool) bool {
 	if e.versions == nil {
 		return matches(e.pattern, tag)
 	}
-	m := versionTag.FindStringSubmatch(tag)
-	if m == nil || e.pattern != "" && !matches(e.pattern, tag) || e.pattern == "" && m[2] != "" && !anySuffix {
+	var numbers, further, suffix string
+	if m := versionTag.FindStringSubmatch(tag); m != nil {
+		numbers, suffix = m[1], m[2]
+	} else if m := longVersionTag.FindStringSubmatch(tag); m != nil && !short {
+		numbers, further, suffix = m[1], m[2], m[3]
+	}
+	v, err := semver.NewVersion(numbers)
+	if err != nil || e.pattern != "" && !matches(e.pattern, tag) || e.pattern == "" && suffix != "" && !excludes {
 		return false
 	}
-	v, err := semver.NewVersion(m[1])
-	return err == nil && e.versions.Check(v)
+	if strings.Trim(further, ".0") == "" {
+		return e.versions.Check(v)
+	}
+	// 2.1.0.345 lies between 2.1.0 and 2.1.1, as a prerelease of 2.1.1 does. An exclusion of 2.1.0 also means it.
+	between := *e.versions
+	between.IncludePrerelease = true
+	return between.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", "")) || excludes && e.versions.Check(v)
 }
 
 func matches(p, name string) bool {

@@ -47,10 +47,11 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 	text, flaw := Decode(data)
 	if flaw == nil {
 		doc = &yaml.Node{}
-		if err := yaml.Unmarshal(text, doc); err != nil {
+		if err := yaml.Unmarshal(text, doc); err == nil {
+			flaw = Undecodable(doc)
+		} else if flaw = Unquoted(text); flaw == nil {
 			return nil, nil, err
 		}
-		flaw = Undecodable(doc)
 	}
 	if flaw != nil {
 		return nil, nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)

@@ -97,13 +97,34 @@ func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
 
 // needed returns those of the records of a repository that a partial catalog must have: the kept ones, the purges, and
 // those that decide whether another record is kept. Any set of the records that includes these gives the same result,
-// and the same answer to whether one of them is kept.
-func (s *Snapshot) needed(p *catalogv1.Partial, records []*catalogv1.Record) (list []*catalogv1.Record) {
+// and the same answer to whether one of them is kept. They include what an older member needs, whose ranges ignore long
+// versions.
+func (s *Snapshot) needed(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
+	list := s.neededBy(tagfilter.ForShort, p, records)
+	if p.Tags == nil || !slices.ContainsFunc(records, func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }) {
+		return list
+	}
+	in := revisionsOf(append(list, s.neededBy(tagfilter.For, p, records)...))
+	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !in[rec.Revision] })
+}
+
+func revisionsOf(records []*catalogv1.Record) map[uint64]bool {
+	revisions := map[uint64]bool{}
+	for _, rec := range records {
+		revisions[rec.Revision] = true
+	}
+	return revisions
+}
+
+// neededBy is needed for one way to read the filter.
+func (s *Snapshot) neededBy(
+	read func(*catalogv1.TagFilter, string) func(string) bool, p *catalogv1.Partial, records []*catalogv1.Record,
+) (list []*catalogv1.Record) {
 	if len(records) == 0 {
 		return nil
 	}
 	out, placed := map[string]bool{}, []string(nil)
-	if selects := tagfilter.For(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
+	if selects := read(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
 		out, placed = s.KeptUnder(p).leftOut(records, selects)
 	}
 	decides := deciding(records, out)
@@ -177,16 +198,13 @@ func (l *lineage) mentions(rec *catalogv1.Record) (digests []string) {
 
 // needs returns a function that reports whether a partial catalog at this snapshot's position has a record.
 func (s *Snapshot) needs(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
-	revisions := map[uint64]bool{}
-	for _, rec := range s.needed(p, s.recordsIn(repo)) {
-		revisions[rec.Revision] = true
-	}
+	revisions := revisionsOf(s.needed(p, s.recordsIn(repo)))
 	return func(rec *catalogv1.Record) bool { return revisions[rec.Revision] }
 }
 
 // neverShed returns a function that reports whether a record is needed, whatever else its repository has.
 func neverShed(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
-	selects := tagfilter.For(p.Tags, repo)
+	selects := tagfilter.ForShort(p.Tags, repo)
 	return func(rec *catalogv1.Record) bool {
 		return IsPurge(rec) || IsPin(rec) || p.Keep == 0 && !Tombstone(rec) &&
 			(selects == nil || IsRelease(rec.Tag) && selects(rec.Tag))
@@ -234,6 +252,12 @@ func (v View) update(before View, after uint64, fits func(*catalogv1.Record) boo
 // Needless returns the revisions of the live records in a repository that this partial catalog can shed. A repository
 // that has changed after the revision seen has none.
 func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
+	return s.needless(repo, seen, s.needed)
+}
+
+func (s *Snapshot) needless(
+	repo string, seen uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
+) (revisions []uint64) {
 	if s.partial == nil || s.resync != "" {
 		return nil
 	}
@@ -242,9 +266,9 @@ func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
 			return nil
 		}
 	}
-	needs := s.needs(s.partial, repo)
+	needs := revisionsOf(needed(s.partial, s.recordsIn(repo)))
 	for rec := range s.Repository(repo) {
-		if !Tombstone(rec) && !needs(rec) {
+		if !Tombstone(rec) && !needs[rec.Revision] {
 			revisions = append(revisions, rec.Revision)
 		}
 	}
@@ -254,6 +278,9 @@ func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
 // shed drops records that a partial catalog does not need. It checks that again, since an import may have come between.
 func (m *Machine) shed(c *catalogv1.Shed) ([]Ref, *Refusal) {
 	now := &Snapshot{state: m.state} // nothing changes until all are checked
+	needed := func(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
+		return now.neededBy(tagfilter.ForShort, p, records) // members of all versions must drop the same records
+	}
 	needless := map[string][]uint64{}
 	var refs []Ref
 	for _, revision := range slices.Compact(slices.Sorted(slices.Values(c.GetRevisions()))) {
@@ -263,7 +290,7 @@ func (m *Machine) shed(c *catalogv1.Shed) ([]Ref, *Refusal) {
 		}
 		list, ok := needless[rec.Repository]
 		if !ok {
-			list = now.Needless(rec.Repository, c.GetSeen())
+			list = now.needless(rec.Repository, c.GetSeen(), needed)
 			slices.Sort(list)
 			needless[rec.Repository] = list
 		}

@@ -347,6 +347,21 @@ func TestShed_NotAfterAChange(t *testing.T) {
 	}
 }
 
+// TestShed_LongVersions: a group gets the long versions in its range and does not shed them. But if an older root does,
+// all members drop them.
+func TestShed_LongVersions(t *testing.T) {
+	hq, f := filled(1, 1), newFollower(t, "hq/a", "**")
+	pushAll(hq, 1, "2.1.0.345")
+	f.partial = &catalogv1.Partial{Group: f.path, Tags: &catalogv1.TagFilter{Include: []string{">=2"}}}
+	f.catchUp(hq)
+	if snap := f.Snapshot(); snap.Len() != 1 || snap.Needless("db/r0", snap.Position().Revision) != nil {
+		t.Fatalf("it has %d records, or would shed some", snap.Len())
+	}
+	if f.shed(func() bool { return true }); f.Snapshot().Len() != 0 {
+		t.Error("the record stays, unlike at an older member")
+	}
+}
+
 // BenchmarkResync measures both ends of a city's resyncs, with 100 tags in each repository.
 func BenchmarkResync(b *testing.B) {
 	for _, repositories := range []int{200, 2000} {

@@ -391,7 +391,7 @@ func (c *Config) Warnings() []Warning {
 		warn("set it to the HOST:PORT at which they can reach this agent",
 			"%s is %s, which other machines can't connect to", a.key, a.addr)
 	}
-	return out
+	return append(out, c.regexpWarnings()...)
 }
 
 // sentSecret is a secret that is sent to the address of a key.

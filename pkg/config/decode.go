@@ -77,7 +77,9 @@ func decodeProblem(name string, doc *yaml.Node, msg string) error {
 			what = strconv.Quote(value)
 		}
 		want := wanted[into]
-		if want == "" {
+		if want == "" && strings.HasPrefix(into, "[]") {
+			want = "a list; begin each of its entries with '- '"
+		} else if want == "" {
 			want = "a mapping; write the keys that belong under it"
 		}
 		return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, what, want)
@@ -105,6 +107,9 @@ func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *
 			if path := strings.TrimSuffix(prefix, "."); match(path, &yaml.Node{}, value) {
 				return path
 			}
+			if below := findBelow(prefix, value, match); below != "" {
+				return below
+			}
 		}
 	}
 	for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
@@ -124,12 +129,16 @@ func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *
 func holds(path, typ string) bool {
 	t := reflect.TypeFor[Config]()
 	for _, name := range strings.Split(path, ".") {
+		if t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Struct {
+			t = t.Elem()
+		}
 		if t.Kind() != reflect.Struct {
 			break
 		}
 		field, ok := t.FieldByNameFunc(func(f string) bool {
 			sf, _ := t.FieldByName(f)
-			return sf.Tag.Get("yaml") == name
+			key, _, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
+			return key == name
 		})
 		if !ok {
 			return false

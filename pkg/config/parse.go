@@ -106,6 +106,9 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	}
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
+		if flaw := textfile.Unquoted(data); flaw != nil {
+			return nil, nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, flaw.Line, flaw.Text)
+		}
 		return nil, nil, decodeError(name, &doc, err)
 	}
 	if flaw := textfile.Undecodable(&doc); flaw != nil {

@@ -24,7 +24,7 @@ func TestRenames(t *testing.T) {
 	for _, tt := range []struct{ name, in, want string }{
 		{"no list", strings.Replace(province, "  type: oci", "  type: oci\n  names: mirror", 1), `f.yaml:12: registry.names: "mirror" is not a list of rules; write one such as [{match:`},
 		{"no rule", with("  - mirror\n"), `f.yaml:13: registry.names: "mirror" is not a rule; write one such as {match:`},
-		{"unknown key", with("  - {match: a, as: b}\n  - {match: c, to: d}\n"), "f.yaml:14: unknown key to"},
+		{"unknown key", with("  - {match: a, as: b}\n  - {match: c, to: d}\n"), "f.yaml:14: unknown key registry.names.to"},
 		{"two images of one name", with("  - {match: a/**, as: m/**}\n  - {match: b/**, as: m/**}\n"), `f.yaml:14: registry.names: "a/x" and "b/x" would both be "m/x"`},
 		{"no pattern", with("  - {match: a/**, as: m/**}\n  - {match: \"B/{x,y}\", as: n}\n"), `f.yaml:14: registry.names: "B/{x,y}" is not a valid repository pattern`},
 		{"headquarters", embedded + "  names: [{match: a, as: b}]\n", "f.yaml:9: registry.names: is only for sites below headquarters"},

@@ -113,3 +113,32 @@ func (v *validator) items(path string, list *yaml.Node) (items []*yaml.Node) {
 	}
 	return items
 }
+
+// regexpWarnings names the valid patterns that look like regular expressions. They match far less than is meant.
+func (c *Config) regexpWarnings() (out []Warning) {
+	check := func(key string, patterns []string) {
+		for _, p := range patterns {
+			if !tagfilter.IsRange(p) && pattern.LooksLikeRegexp(p) {
+				out = append(out, Warning{fmt.Sprintf("%s: %q looks like a regular expression, but is read as a pattern, "+
+					"in which dots and numbers stand for themselves", key, p), pattern.NoRegexp})
+			}
+		}
+	}
+	check("publish.repositories", c.Publish.Repositories)
+	check("publish.exclude", c.Publish.Exclude)
+	check("publish.digests", c.Publish.Digests)
+	check("subscribe.repositories", c.Subscribe.Repositories)
+	check("subscribe.exclude", c.Subscribe.Exclude)
+	check("subscribe.tags.include", c.Subscribe.Tags.Include)
+	check("subscribe.tags.exclude", c.Subscribe.Tags.Exclude)
+	for i, r := range c.Subscribe.Tags.Rules {
+		key := fmt.Sprintf("subscribe.tags.rules[%d].", i)
+		check(key+"repositories", r.Repositories)
+		check(key+"include", r.Include)
+		check(key+"exclude", r.Exclude)
+	}
+	for _, r := range c.Registry.Names.List() {
+		check("registry.names", []string{r.Match})
+	}
+	return out
+}

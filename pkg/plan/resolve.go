@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -40,6 +41,9 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	}
 	if more := baselines(p.Waves); len(more) > 0 {
 		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, more) // the list itself belongs to p
+	}
+	if text := phrase.ReversedZone(p.Timezone); text != "" {
+		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.timezone", Text: text})
 	}
 	var left []string
 	for _, g := range r.groups {
@@ -107,7 +111,7 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 		}
 		if isPattern(entry) {
 			more, about := r.take(i, entry, at, func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) })
-			mine, notes = append(mine, more...), append(notes, about...)
+			mine, notes = append(mine, more...), slices.Concat(notes, about, r.unmatched(entry, at))
 			continue
 		}
 		added, ok := r.exact(i, entry, at)
@@ -157,7 +161,7 @@ func (r *resolver) take(wave int, what string, at place, match func(Group) bool)
 	}
 	switch {
 	case !found:
-		return nil, []note{{at, what + " matches no group"}}
+		return nil, []note{{at, what + " matches no group" + pattern.RegexpHint(what)}}
 	case what == everything && len(mine) > 0: // it means the remaining groups
 		return mine, nil
 	}
@@ -166,6 +170,20 @@ func (r *resolver) take(wave int, what string, at place, match func(Group) bool)
 			what, r.plan.Waves[of].Name, list(earlier[of]))})
 	}
 	return mine, notes
+}
+
+// unmatched names the alternatives of a pattern that match no group, if others do.
+func (r *resolver) unmatched(entry string, at place) (notes []note) {
+	all := pattern.Alternatives(entry)
+	for _, one := range all {
+		if !slices.ContainsFunc(r.groups, func(g Group) bool { return catalog.MatchPatterns([]string{one}, nil, g.Path) }) {
+			notes = append(notes, note{at, one + " in " + entry + " matches no group"})
+		}
+	}
+	if len(notes) == len(all) { // take has named the whole pattern
+		return nil
+	}
+	return notes
 }
 
 // exact adds the group with a path to a wave, unless the wave has it already. ok is false if the group

@@ -312,3 +312,17 @@ func FuzzResolve(f *testing.F) {
 		}
 	})
 }
+
+func TestResolveNamesWhatIsNotMeant(t *testing.T) {
+	_, warnings, err := plan.Resolve(parse(t, `  timezone: Etc/GMT+8
+  waves: [{name: a, groups: ['hq/{guangdong,hunnan}', 'hq/hunan/chang.*']}]`), fabric())
+	for _, want := range []string{"hq/hunnan in hq/{guangdong,hunnan} matches no group", "regular expression", "8 hours behind UTC"} {
+		if got := strings.Join(texts(warnings), "\n"); err != nil || !strings.Contains(got, want) {
+			t.Errorf("%v: %q is not in:\n%s", err, want, got)
+		}
+	}
+	_, err = plan.Parse("p.yaml", []byte("kind: Plan\nspec:\n  notes: |\n    - *a\n  waves: [{groups: [**]}]\n"), time.LoadLocation)
+	if err == nil || !strings.Contains(err.Error(), "p.yaml:5: is not valid YAML: groups: ** needs quotes") {
+		t.Error(err)
+	}
+}

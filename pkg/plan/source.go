@@ -99,6 +99,9 @@ func (s *source) documents(data []byte) []value {
 		}
 		if err != nil {
 			line, what := textfile.YAMLError(err)
+			if flaw := textfile.Unquoted(text); flaw != nil {
+				line, what = flaw.Line, flaw.Text
+			}
 			s.fail(line, "", "is not valid YAML: %s", what)
 			return nil
 		}
