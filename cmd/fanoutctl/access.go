@@ -63,6 +63,7 @@ func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) erro
 		if err != nil {
 			return err
 		}
+		a.printWarnings(r.GetWarnings())
 		return a.print(view.AccessOf(r.GetAccess()))
 	})
 }

@@ -67,9 +67,7 @@ func (a *app) setBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) er
 		if err != nil {
 			return err
 		}
-		for _, w := range r.GetWarnings() {
-			fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w))
-		}
+		a.printWarnings(r.GetWarnings())
 		return a.print(view.BudgetsOf(r.GetBudgets()))
 	})
 }
@@ -157,4 +155,11 @@ unreachable.`,
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
 	cmd.Flags().BoolVar(&end, "end", false, "end the override, so that the budget applies again")
 	return cmd
+}
+
+// printWarnings prints an agent's warnings about the settings that were applied.
+func (a *app) printWarnings(warnings []string) {
+	for _, w := range warnings {
+		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w))
+	}
 }

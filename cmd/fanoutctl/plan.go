@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -54,9 +53,7 @@ func (a *app) setPlan(ctx context.Context, req *adminv1.SetPlanRequest) error {
 		if err != nil {
 			return err
 		}
-		for _, w := range r.GetWarnings() {
-			fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w))
-		}
+		a.printWarnings(r.GetWarnings())
 		if r.GetUnchanged() {
 			fmt.Fprintln(a.stderr, "Nothing was changed: this plan is stored already.")
 		}

@@ -57,6 +57,7 @@ func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.Se
 	if err != nil {
 		return err
 	}
+	a.printWarnings(r.GetWarnings())
 	return a.print(view.PoliciesOf(r.GetPolicies()))
 }
 

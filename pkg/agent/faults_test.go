@@ -98,7 +98,8 @@ func testFaultsStored(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantRefusal(t, setAccess(table("hq/gd/**")), "grants but no bindings")
-	waitForFault(f, f.hq, "access table", false)
+	waitForFault(f, f.hq, "grants but no bindings", false)
+	waitForFault(f, f.hq, "no group can match", false)
 
 	store(&catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: &catalogv1.SetPlan{Name: "canary", File: []byte(
 		"{apiVersion: fanout/v1, kind: Plan, metadata: {name: canary}, spec: {waves: [{name: a, groups: [hq, hq/GD/*]}]}}")}}})

@@ -75,6 +75,7 @@ func (s *Server) setAccess(
 			s.Parts.Events.Normal("AccessSet", "", fmt.Sprintf("%s and %s, by %s",
 				phrase.Count(len(next.GetBindings()), "binding"), phrase.Count(len(next.GetGrants()), "grant"), actor))
 		}
-		return &adminv1.SetAccessResponse{Access: s.Parts.Node.Catalog().Access()}, nil
+		snap := s.Parts.Node.Catalog()
+		return &adminv1.SetAccessResponse{Access: snap.Access(), Warnings: faults.FabricOf(snap, s.Parts.Config.Group).Access()}, nil
 	}
 }

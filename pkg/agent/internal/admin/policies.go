@@ -55,7 +55,9 @@ func (s *Server) setPolicies(
 		}
 		s.Parts.Events.Normal("PoliciesSet", "", phrase.Count(len(set.GetPolicies()), "policy",
 			"policies")+", by "+actor)
-		return &adminv1.SetPoliciesResponse{Policies: s.Parts.Node.Catalog().Policies()}, nil
+		snap := s.Parts.Node.Catalog()
+		return &adminv1.SetPoliciesResponse{Policies: snap.Policies(),
+			Warnings: faults.FabricOf(snap, s.Parts.Config.Group).Policies()}, nil
 	}
 }
 

@@ -1,7 +1,6 @@
 package budgets
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/budget"
 	"github.com/fanout-io/fanout/internal/pattern"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -61,30 +61,21 @@ func hides(earlier, later *catalogv1.Budget) bool {
 	return !slices.ContainsFunc(patterns(later), func(p string) bool { return len(list.Hiders(p)) == 0 })
 }
 
-// warnings describes the budgets that limit none of the groups that exist now, and the sites that may not keep theirs.
-func (c *Commands) warnings(all []*catalogv1.Budget) (out []string) {
+// warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
+// not keep theirs.
+func (c *Commands) warnings(all []*catalogv1.Budget) []string {
 	snap := c.Node.Catalog()
-	applies, hiddenBy := map[string]bool{}, map[string]string{} // by budget
-	limited := map[string]bool{}                                // by group
+	out := faults.FabricOf(snap, c.Config.Group).Budgets(all)
+	applies, limited := map[string]bool{}, map[string]bool{} // by budget, and by group
 	for group, labels := range labelsOf(snap, c.Config.Group) {
 		first := budget.For(all, group, labels)
 		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
 		applies[first.GetName()] = applies[first.GetName()] || limited[group]
-		for _, b := range all {
-			if b != first && budget.Selects(b, group, labels) {
-				hiddenBy[b.GetName()] = min(cmp.Or(hiddenBy[b.GetName()], first.GetName()), first.GetName())
-			}
-		}
 	}
 	for _, b := range all {
-		switch name := b.GetName(); {
-		case applies[name]:
-		case hiddenBy[name] != "":
-			out = append(out, fmt.Sprintf("budget %s applies to no group now, because the earlier budget %s selects its "+
-				"groups; %s", name, hiddenBy[name], reorder))
-		default:
+		if !applies[b.GetName()] {
 			out = append(out, fmt.Sprintf("budget %s limits no link now; check its groups and labels with 'fanoutctl tree "+
-				"-o json'. Headquarters has only links to its children", name))
+				"-o json', and put more specific budgets first. Headquarters has only links to its children", b.GetName()))
 		}
 	}
 	var others []string

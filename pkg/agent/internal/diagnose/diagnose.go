@@ -164,7 +164,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		}
 	}
 	if d.Config.Headquarters() {
-		checks = append(checks, d.checkAllowed())
+		checks = append(append(checks, d.checkAllowed()), d.checkUnused()...)
 	}
 	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -49,6 +50,17 @@ func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults() {
 		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == f.Of && c.State == CheckOK })
 		checks = append(checks, Fail(f.Of, f.Text, f.Fix))
+	}
+	return checks
+}
+
+// checkUnused names the parts of headquarters' budgets, policies, plans and grants that select nothing now.
+func (d *Doctor) checkUnused() (checks []Check) {
+	snap := d.Node.Catalog()
+	f := faults.FabricOf(snap, d.Config.Group)
+	for _, text := range slices.Concat(f.Budgets(snap.Budgets()), f.Policies(), f.Plans(), f.Access()) {
+		checks = append(checks, Warn("likely mistakes", text,
+			"unless that is intended, correct the file and apply it again"))
 	}
 	return checks
 }

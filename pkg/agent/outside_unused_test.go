@@ -1,0 +1,53 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// TestSettingsThatSelectNothing: they are accepted, and named when they are applied and by doctor.
+func TestSettingsThatSelectNothing(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "hn", group: "hq/hn"})
+		hq, ctx := sites["hq-a"], t.Context()
+		digest := hq.push("app/web:1", image(100, 1))
+		sites["gd"].shows("app/web:1", digest)
+		sites["hn"].shows("app/web:1", digest)
+
+		link := []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
+		budgets, err1 := hq.admin.SetBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
+			{Name: "first", Groups: []string{"hq/{gd,hainn}"}, Link: link},
+			{Name: "second", Groups: []string{"hq/gd", "hq/hn"}, Link: link, Timezone: "Etc/GMT+8"}}})
+		policies, err2 := hq.admin.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{
+			{Name: "p", Repositories: []string{"app/**", "prod.*"}, Delivery: "cascade"}}})
+		plans, err3 := hq.admin.SetPlan(ctx, &adminv1.SetPlanRequest{File: []byte(`{apiVersion: fanout/v1, kind: Plan,
+  metadata: {name: x}, spec: {waves: [{name: w, groups: [hq, 'hq/{gd,hn,hb}']}]}}`)})
+		access, err4 := hq.admin.SetAccess(ctx, &adminv1.SetAccessRequest{Force: true, Access: &catalogv1.Access{
+			Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd", "hq/nh"}, Repositories: []string{"app/*", "bsae/*"}}}}})
+		must(t, errors.Join(err1, err2, err3, err4))
+		want := []string{"budget first: hq/hainn matches no group", "the earlier budget first takes hq/gd", "8 hours behind UTC",
+			"policy p: prod.* matches no repository now (it looks like a regular expression", "hq/hb",
+			"grant 1 of the access table: hq/nh matches no group", "bsae/* matches no repository"}
+		must(t, says(fmt.Sprint(budgets.GetWarnings(), policies.GetWarnings(), plans.GetWarnings(), access.GetWarnings()), want...))
+
+		answers, err := hq.admin.Doctor(ctx, &adminv1.DoctorRequest{})
+		must(t, err)
+		r, err := answers.Recv()
+		must(t, err)
+		var warned []string
+		for _, c := range r.GetChecks() {
+			if c.GetName() == "likely mistakes" && c.GetState() == "warn" {
+				warned = append(warned, c.GetDetail())
+			}
+		}
+		if must(t, says(strings.Join(warned, "\n"), want...)); len(warned) != len(want) {
+			t.Errorf("doctor warns of %q", warned)
+		}
+		sites["hn"].shows("app/web:2", hq.push("app/web:2", image(100, 1)))
+	})
+}
