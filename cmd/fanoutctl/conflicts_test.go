@@ -110,3 +110,28 @@ func TestDeletions(t *testing.T) {
 		}
 	}
 }
+
+// TestDeletions_Subscription: an older agent ignores the group, so the request must select nothing else.
+func TestDeletions_Subscription(t *testing.T) {
+	var asked *adminv1.AllowDeletionsRequest
+	answered := ""
+	server := onSocket(t, &fake{
+		deletions: func() (*adminv1.DeletionsResponse, error) {
+			return &adminv1.DeletionsResponse{Subscriptions: []*adminv1.WaitingSubscription{{Group: "hq/gd"}}}, nil
+		},
+		allow: func(r *adminv1.AllowDeletionsRequest) (*adminv1.AllowDeletionsResponse, error) {
+			asked = r
+			return &adminv1.AllowDeletionsResponse{Settled: 2, Group: answered}, nil
+		},
+	})
+	if r := runCtl(t, "--server", server, "deletions"); !strings.Contains(r.out, "deletions list --group hq/gd") {
+		t.Errorf("%+v", r)
+	}
+	if r := runCtl(t, "--server", server, "deletions", "allow", "--all", "--group", "hq/gd"); r.code == 0 || asked.GetAll() {
+		t.Errorf("an older agent was asked %v: %+v", asked, r)
+	}
+	answered = "hq/gd"
+	if r := runCtl(t, "--server", server, "deletions", "allow", "--group", "hq/gd"); r.out != "2 tags will be removed at hq/gd\n" {
+		t.Errorf("%+v", r)
+	}
+}

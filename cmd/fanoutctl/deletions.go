@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -15,14 +16,17 @@ import (
 const deletionsPage = 5000
 
 func (a *app) deletionsCommand() *cobra.Command {
+	var group string
 	list := func(cmd *cobra.Command, _ []string) error {
 		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			all := &adminv1.DeletionsResponse{}
 			for more := true; more; more = all.Next != "" {
-				page, err := client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next})
-				if err != nil {
+				page, err := client.Call(ctx, c.Deletions,
+					&adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next, Group: group})
+				if err := cmp.Or(err, knowsGroup(group, page.GetGroup())); err != nil {
 					return err
 				}
+				all.Group, all.Subscriptions = page.GetGroup(), page.GetSubscriptions()
 				all.Deletions, all.Next = append(all.Deletions, page.GetDeletions()...), page.GetNext()
 			}
 			return a.print(view.DeletionsOf(all))
@@ -30,30 +34,49 @@ func (a *app) deletionsCommand() *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use:   "deletions",
-		Short: "Approve or revert mass deletions at headquarters",
+		Short: "Approve or revert mass deletions",
 		Long: `With "publish.deletes: propagate", a tag that is deleted from a registry at headquarters is
 deleted at every site. If more tags than "publish.deleteLimit" are deleted within an hour, or the
 newest images of five repositories, none of these deletions is propagated until an operator allows
-it or restores the tags. The default limit is ten tags, or 5 % of all tags if that is more.`,
+it or restores the tags. The default limit is ten tags, or 5 % of all tags if that is more.
+
+Below headquarters, a change of "subscribe.tags" or "subscribe.keep" waits if it would remove a
+live release, or all tags of many repositories. Correct the setting, or allow it with --group.`,
 		Example: `  fanoutctl deletions list
   fanoutctl deletions allow team/app:1.4
-  fanoutctl deletions restore --all`,
+  fanoutctl deletions restore --all
+  fanoutctl deletions allow --group hq/guangdong`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE:              list,
 	}
-	cmd.AddCommand(&cobra.Command{
+	listCommand := &cobra.Command{
 		Use: "list", Short: "List the deletions that need a decision", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
 		Long:    "List each deleted tag with the digest that it has elsewhere, the site, and the time.",
 		Example: "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
-	})
-	cmd.AddCommand(a.decideDeletionsCommand("allow", "Delete the tags at every site",
+	}
+	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
 		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
-restores a tag.`,
+restores a tag.
+
+With --group, or with --all at an agent below headquarters, allow the changed subscription of that
+group. Only its sites remove tags then.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			r, err := client.Call(ctx, c.AllowDeletions, &adminv1.AllowDeletionsRequest{Refs: refs, All: all})
-			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: "deleted at every site"}, err
-		}))
+			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
+			r, err := client.Call(ctx, c.AllowDeletions,
+				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && group == "", Group: group})
+			what := "deleted at every site"
+			if r.GetGroup() != "" {
+				what = "will be removed at " + r.GetGroup()
+			}
+			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: what},
+				cmp.Or(err, knowsGroup(group, r.GetGroup()))
+		})
+	for _, sub := range []*cobra.Command{listCommand, allow} {
+		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
+		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // the flag exists
+		cmd.AddCommand(sub)
+	}
 	cmd.AddCommand(a.decideDeletionsCommand("restore", "Restore the tags in the registry they were deleted from",
 		`Restore the tags in the registry they were deleted from, with the images that the catalog has for
 them.`,
@@ -64,13 +87,25 @@ them.`,
 	return cmd
 }
 
+// knowsGroup returns an error if an agent has ignored the group of a request.
+func knowsGroup(asked, answered string) error {
+	if asked != "" && answered == "" {
+		return errors.New("the agent is too old for --group; upgrade it, or ask an agent of " + asked)
+	}
+	return nil
+}
+
 func (a *app) decideDeletionsCommand(name, short, long string, decide func(context.Context, *client.Client, []string, bool) (*view.Settled, error)) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: name + " REF… | --all", Short: short, Long: long, ValidArgsFunction: a.completeRefs(0),
 		Example: "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
 		Args: func(cmd *cobra.Command, given []string) error {
-			if all == (len(given) > 0) {
+			group, _ := cmd.Flags().GetString("group") // only allow has that flag
+			if group != "" && len(given) > 0 {
+				return errors.New("a subscription is allowed as a whole; give no refs with --group")
+			}
+			if group == "" && all == (len(given) > 0) {
 				return errors.New("give one or more refs, or --all")
 			}
 			for _, text := range given {

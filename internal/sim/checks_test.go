@@ -247,6 +247,9 @@ func (s *sim) reportedSynced(sites ...*site) error {
 		}
 	}
 	for _, t := range sites {
+		if members[t.name].GetTrouble().GetExactCause() == "subscription-waits" { // the change of keep is intended
+			_, _ = ask(t.group, (*process).AllowDeletions, &adminv1.AllowDeletionsRequest{All: true}) // else it is tried again
+		}
 		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" {
 			return fmt.Errorf("%s is %q: %s", t.name, m.GetState(), m.GetReason())
 		}

@@ -83,7 +83,7 @@ var Methods = map[string]Method{
 	adminService + "Events":    {Agents: Members | Above, Verb: View},
 	adminService + "Members":   {Agents: Members | Above, Verb: View},
 	adminService + "Conflicts": {Agents: Members, Verb: View},
-	adminService + "Deletions": {Agents: Members, Verb: View},
+	adminService + "Deletions": {Agents: Members | Above, Verb: View},
 	adminService + "Rollouts":  {Agents: Members, Verb: View},
 	adminService + "Links":     {Agents: Members | Above, Verb: View},
 	adminService + "Budgets":   {Agents: Members, Verb: View},
@@ -101,7 +101,7 @@ var Methods = map[string]Method{
 	adminService + "Purge":            {Agents: Members, Verb: Publish},
 	adminService + "Undo":             {Agents: Members, Verb: Publish},
 	adminService + "SettleConflict":   {Agents: Members, Verb: Publish},
-	adminService + "AllowDeletions":   {Agents: Members, Verb: Publish},
+	adminService + "AllowDeletions":   {Agents: Members | Above, Verb: Publish, VerbOf: allowVerb},
 	adminService + "RestoreDeletions": {Agents: Members, Verb: Publish},
 	adminService + "StartRollout":     {Agents: Members, Verb: Publish},
 	adminService + "SteerRollout":     {Agents: Members, Verb: Publish, VerbOf: steerVerb},
@@ -156,6 +156,14 @@ func newSiteVerb(request any) Verb {
 		return Administer
 	}
 	return Operate
+}
+
+// allowVerb: the subscription of a group is up to those who operate it.
+func allowVerb(request any) Verb {
+	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" {
+		return Operate
+	}
+	return Publish
 }
 
 // verifyVerb: a repair changes a registry.

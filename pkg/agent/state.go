@@ -74,6 +74,7 @@ func (a *Agent) treeConfig() tree.Config {
 	}
 	tc.Manifests = source.Manifests{Store: a.Store.Store}
 	tc.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
+	tc.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
 	tc.OnParent = a.parentChanged
 	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
 	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.env

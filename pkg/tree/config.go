@@ -75,6 +75,8 @@ type Config struct {
 	// Settings of the group in this member's configuration. Those of the root apply to the group. Nil keeps
 	// the current ones.
 	Settings *catalogv1.GroupSettings
+	// HoldsSubscription reports whether the group keeps its active keep and tags instead of those in Settings. Nil: never.
+	HoldsSubscription func(*catalog.Snapshot) bool
 	// RaftServerTLS and RaftClientTLS secure raft's connections. Nil: no TLS.
 	RaftServerTLS, RaftClientTLS *tls.Config
 	// WatchConn returns a connection of raft after its handshake such that it ends when the certificate of its

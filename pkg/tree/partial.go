@@ -10,7 +10,7 @@ import (
 
 // wantedPartial returns the partial catalog that this group asks its parent for; nil if it needs all records.
 func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
-	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.cfg.Settings, snap.Settings()).GetSubscribe())
+	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
 }
 
 // awaitLevel lets a new group that keeps few tags raise its feature level before it attaches. Otherwise its parent would

@@ -129,9 +129,8 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
 		}
 	}
-	if s := settingsAt(n.cfg.Settings, snap.Level()); s != nil && !proto.Equal(snap.Settings(), s) {
-		changes = append(changes, &catalogv1.Change{
-			Kind: &catalogv1.Change_SetSettings{SetSettings: &catalogv1.SetSettings{Settings: s}}})
+	if s := n.wantedSettings(snap); s != nil && !proto.Equal(snap.Settings(), s) {
+		changes = append(changes, setSettings(s))
 	}
 	if c := l.raiseLevel(snap); c != nil {
 		changes = append(changes, c)
@@ -161,14 +160,4 @@ func (l *leadership) newGroupChanges(snap *catalog.Snapshot, limit int) []*catal
 
 func setGroup(g *catalogv1.Group) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroup{SetGroup: &catalogv1.SetGroup{Group: g}}}
-}
-
-// settingsAt returns settings without the fields that a feature level does not have.
-func settingsAt(s *catalogv1.GroupSettings, level uint32) *catalogv1.GroupSettings {
-	if s == nil || level >= catalog.LifecycleLevel {
-		return s
-	}
-	s = proto.CloneOf(s)
-	s.HoldTime = nil
-	return s
 }

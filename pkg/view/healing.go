@@ -256,6 +256,16 @@ func (f ForgottenGroups) Text(s Style) string {
 type Deletions struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Deletions     []Deletion `json:"deletions"`
+	// Group is set if the deletions are those of a changed subscription.
+	Group         string                `json:"group,omitempty"`
+	Subscriptions []WaitingSubscription `json:"subscriptions,omitempty"`
+}
+
+// WaitingSubscription is a changed subscription that waits for approval.
+type WaitingSubscription struct {
+	Group   string `json:"group"`
+	Summary string `json:"summary"`
+	Mend    string `json:"mend"`
 }
 
 // Deletion is a tag that was deleted from one registry.
@@ -269,7 +279,10 @@ type Deletion struct {
 
 // DeletionsOf converts a response.
 func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
-	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}}
+	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}, Group: r.GetGroup()}
+	for _, w := range r.GetSubscriptions() {
+		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{w.GetGroup(), w.GetSummary(), w.GetMend()})
+	}
 	for _, d := range r.GetDeletions() {
 		doc.Deletions = append(doc.Deletions, Deletion{Ref: d.GetRef(), Digest: d.GetDigest(),
 			Site: d.GetSite(), NotedAt: moment(d.GetNotedAt()), State: d.GetState()})
@@ -279,9 +292,31 @@ func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
 
 // Text returns a line for each deletion, and the commands if a decision is needed.
 func (d Deletions) Text(s Style) string {
-	if len(d.Deletions) == 0 {
+	var parts []string
+	switch {
+	case len(d.Deletions)+len(d.Subscriptions) == 0:
 		return "No deletions need a decision.\n"
+	case len(d.Deletions) == 0:
+	case d.Group == "":
+		parts = append(parts, d.atHeadquarters(s))
+	default:
+		var rows [][]cell
+		for _, x := range d.Deletions {
+			rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(x.Digest)})
+		}
+		parts = append(parts, table(s, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
 	}
+	for _, w := range d.Subscriptions {
+		text := "In " + w.Group + ", " + w.Summary + ".\n"
+		if w.Group != d.Group {
+			text += "To list the tags, run: fanoutctl deletions list --group " + w.Group + "\n"
+		}
+		parts = append(parts, text+"To decide, "+w.Mend+".\n")
+	}
+	return strings.Join(parts, "\n")
+}
+
+func (d Deletions) atHeadquarters(s Style) string {
 	rows := make([][]cell, 0, len(d.Deletions))
 	held := 0
 	for _, x := range d.Deletions {

@@ -86,6 +86,7 @@ const zh = {
   "budget": ["带宽预算暂停了内容传输", "等到下一个时段，或运行 fanoutctl budget override"],
   "frozen": ["该组已冻结，冻结期间标签保持不变", "等到期满，或运行 fanoutctl thaw"],
   "under-rollout": ["有分批发布正在变更该引用", "等它结束，或中止它"],
+  "subscription-waits": ["订阅的改动会删除正在使用的发布或大量标签，等待人工裁定", "更正 subscribe 并重启代理，或运行 fanoutctl deletions allow --group 组"],
   "deletion-waits": ["此处的删除等待人工裁定", "fanoutctl deletions allow 或 restore"],
   "drift": ["此处被改动过，按设置保留", "把该组配置中的 drift 设为 repair 并重启代理；若是在总部删除的标签，运行 fanoutctl unpublish"],
   "difference-accepted": ["按设置接受此差异", ""],

@@ -44,7 +44,7 @@ function failing(groups, sites, conflicts, deletions) {
   const alone = groups.filter((g) => bad(g) && !g.members.some((m) => (severity[m.state] ?? 5) >= (severity[g.state] ?? 5))).map((g) => ({ state: g.state, reason: g.reason, group: g.group, since: g.detachedSince }));
   const causes = new Map();
   for (const m of [...sites.filter(bad), ...alone]) {
-    if ((m.state === "conflict" && conflicts.length > 0) || (m.cause === "deletion-waits" && deletions.length > 0)) continue; // they have rows of their own
+    if ((m.state === "conflict" && conflicts.length > 0) || ((m.exactCause || m.cause) === "deletion-waits" && deletions.length > 0)) continue; // they have rows of their own
     const key = m.state + " " + (m.exactCause || m.cause || m.reason);
     causes.set(key, [...(causes.get(key) || []), m]);
   }

@@ -23,12 +23,16 @@ const changesAtOnce = 200
 
 // Deletions implements adminv1.AdminServiceServer.
 func (s *Server) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
+	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
+		return atSubscriber(ctx, s, req.GetGroup(), readCatalog, req, adminv1.AdminServiceClient.Deletions,
+			s.subscriptionDeletions)
+	}
 	return atHeadquarters(ctx, s, "ask for deletions", readCatalog, req, adminv1.AdminServiceClient.Deletions,
 		s.deletions)
 }
 
 func (s *Server) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
-	resp := &adminv1.DeletionsResponse{}
+	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
 	for d := range s.Parts.Node.Catalog().DeletionsAfter(last) {
@@ -85,6 +89,10 @@ func (s *Server) selectDeletions(refs []string, all bool) ([]catalog.Ref, error)
 func (s *Server) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
+	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
+		return atSubscriber(ctx, s, req.GetGroup(), changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+			s.allowSubscription)
+	}
 	return atHeadquarters(ctx, s, "allow deletions", changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
 		s.allowDeletions)
 }

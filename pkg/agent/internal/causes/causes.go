@@ -40,6 +40,8 @@ const (
 	causePurge     = "purge-blocked"
 	CauseOlder     = "older-version" // also of errors
 
+	CauseSubscription = "subscription-waits"
+
 	// The agent that answers a question finds these, not the site itself.
 	CauseRecord       = "record-not-received"
 	CauseUnreachable  = "unreachable"
@@ -79,6 +81,7 @@ var widerCauses = map[string]string{
 	"rights-delete":                "rights",
 	"rights-read":                  "rights",
 	"rolled-back":                  "held-for-promotion",
+	"subscription-waits":           "deletion-waits",
 	"shadow-mode":                  "difference-accepted",
 	"site-cloned":                  "not-heard-of",
 	"source-failing":               "sources-unreachable",

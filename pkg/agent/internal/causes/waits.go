@@ -9,6 +9,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -229,6 +230,27 @@ func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
 	return New(causeDeletion, "it disappeared from that registry with many others, and the deletion waits for approval",
 		fmt.Sprintf("run fanoutctl deletions restore %s to get it back, or fanoutctl deletions allow %s to delete "+
 			"it everywhere", ref, ref))
+}
+
+// SubscriptionWaits explains why a changed subscription waits. It returns nil if nothing would be lost.
+func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
+	var summary string
+	switch {
+	case l == nil:
+		return nil
+	case len(l.Emptied) > 0:
+		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove all tags of "+
+			"repositories such as %s", strings.Join(l.Emptied, ", "))
+	case l.Perhaps:
+		summary = fmt.Sprintf("the changed subscription waits for approval, because it selects more tags, and "+
+			"subscribe.keep may then remove the live release %s", l.Live)
+	default:
+		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove the live release %s",
+			l.Live)
+	}
+	return New(CauseSubscription, summary, fmt.Sprintf("correct subscribe.tags and subscribe.keep at all members and "+
+		"restart them, or allow the change with fanoutctl deletions allow --group %s; until then the earlier values apply",
+		l.Group))
 }
 
 // Withheld explains why nothing new reaches a group that is attached to a parent.

@@ -33,6 +33,7 @@ type View struct {
 	currents   byRepository[Current]
 	naming     byRepository[map[string][]*catalogv1.Record]
 	containing byRepository[map[string][]string]
+	judgment   judgment
 
 	mu     sync.Mutex
 	keptOf *catalog.Snapshot

@@ -35,6 +35,9 @@ func (d *Doctor) checkSettings() Check {
 		return Fail(name, "subscribe.tags is set, but the agent of "+site+" is too old for it, so the group may get all tags",
 			"upgrade that agent")
 	}
+	if t := causes.SubscriptionWaits(d.Desired.SubscriptionLoss()); t != nil {
+		return Fail(name, t.GetSummary(), t.GetMend())
+	}
 	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
 		return Fail(name, "this site's configuration differs from the group's settings in "+key,
 			"set "+key+" to the same in the configuration of all members, and restart them")

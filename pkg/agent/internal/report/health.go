@@ -312,6 +312,9 @@ func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 	case !h.GetStarting() && setup.IgnoresTags(r.Config, r.Desired) != "":
 		h.Reason = "subscribe.tags is set, but the agent of " + setup.IgnoresTags(r.Config, r.Desired) +
 			" is too old for it, so the group may get all tags; upgrade that agent"
+	case !h.GetStarting() && r.Desired.SubscriptionLoss() != nil:
+		h.Trouble = causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
+		h.Reason = h.GetTrouble().GetSummary()
 	case !h.GetStarting() && setup.DifferentSetting(r.Config, r.Desired) != "":
 		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(r.Config, r.Desired) +
 			"; set it to the same at all members, and restart them"

@@ -1,0 +1,162 @@
+package desired
+
+import (
+	"iter"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A change of subscribe.keep or subscribe.tags waits while it would remove too much. The group's settings keep their
+// earlier values until then. Nothing else is stored: see ../refs/DESIGN.md.
+
+const (
+	// manyRepositories is the number of repositories that a change must not empty without an approval.
+	manyRepositories = 5
+	// judgeEvery is the least time between two judgments of a change, since each may read the whole catalog.
+	judgeEvery = time.Minute
+)
+
+// Loss is what a changed subscription would remove, and must not without an approval.
+type Loss struct {
+	Group string
+	// Live is a live release. With Perhaps, the group lacks the records to know whether it would be removed.
+	Live    catalog.Ref
+	Perhaps bool
+	// Emptied are the first repositories that would lose all their tags. Then Live is not set.
+	Emptied []string
+}
+
+// judgment is the last answer to whether the change waits.
+type judgment struct {
+	mu     sync.Mutex
+	of     *catalog.Snapshot
+	at     time.Time
+	reason *Loss
+}
+
+// SubscriptionLoss returns why the subscription in this site's configuration waits for approval, or nil. The answer
+// may be a minute old.
+func (v *View) SubscriptionLoss() *Loss { return v.judge(v.Catalog(), false) }
+
+// HoldsSubscription reports whether the group must keep its active subscribe.keep and subscribe.tags.
+func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.judge(snap, true) != nil }
+
+// judge returns why the change waits. With strict, only snap itself can show that it need not.
+func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
+	active, wanted := snap.Settings().GetSubscribe(), v.config.Subscribe
+	if v.config.Headquarters() || active == nil ||
+		int(active.GetKeep()) == wanted.Keep && proto.Equal(active.GetTags(), wanted.Tags.Filter()) {
+		return nil
+	}
+	j := &v.judgment
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	fresh := j.of != nil && j.of.Settings() == snap.Settings() && time.Since(j.at) < judgeEvery
+	if j.of != snap && (!fresh || strict && j.reason == nil) {
+		j.of, j.at, j.reason = snap, time.Now(), v.findLoss(snap)
+	}
+	return j.reason
+}
+
+// findLoss returns the first reason for which a person must approve the change, or nil.
+func (v *View) findLoss(snap *catalog.Snapshot) *Loss {
+	group, wanted := v.config.Group, v.config.Subscribe
+	before, after := v.keptBeforeAndAfter(snap)
+	// A partial catalog lacks the tags that a wider filter adds, and any of them may take the place of a live release.
+	blind := snap.Partial() != nil && wanted.Keep > 0 && !narrows(wanted.Tags.Filter(), snap.Partial().GetTags())
+	var emptied []string
+	repositories := 0
+	for repo := range snap.Repositories("**") {
+		var shown []*catalogv1.Record
+		for raw := range snap.Releases(repo) {
+			if catalog.ShownBy(raw, group) != "" && before.Has(catalog.RefOf(raw)) {
+				shown = append(shown, raw)
+			}
+		}
+		if len(shown) == 0 {
+			continue
+		}
+		stays := func(raw *catalogv1.Record) bool { return after.Has(catalog.RefOf(raw)) }
+		for _, raw := range liveTags(shown, group) {
+			if blind || !stays(raw) {
+				return &Loss{Group: group, Live: catalog.RefOf(raw), Perhaps: stays(raw)}
+			}
+		}
+		if repositories++; !slices.ContainsFunc(shown, stays) {
+			if emptied = append(emptied, repo); len(emptied) == manyRepositories {
+				return &Loss{Group: group, Emptied: emptied}
+			}
+		}
+	}
+	if 2*len(emptied) > repositories { // in a small group, that is many
+		return &Loss{Group: group, Emptied: emptied}
+	}
+	return nil
+}
+
+// WouldRemove returns the records of the tags that the group shows, and would not show with the subscription in this
+// site's configuration. They are sorted, and begin after a ref.
+func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		before, after := v.keptBeforeAndAfter(snap)
+		for repo := range snap.Repositories("**") {
+			if repo < last.Repository {
+				continue
+			}
+			for raw := range snap.Repository(repo) {
+				ref := catalog.RefOf(raw)
+				if ref.Compare(last) > 0 && !catalog.Tombstone(raw) && catalog.ShownBy(raw, v.config.Group) != "" &&
+					before.Has(ref) && !after.Has(ref) && !yield(raw) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// keptBeforeAndAfter returns the tags that the group keeps by its settings, and by this site's configuration.
+func (v *View) keptBeforeAndAfter(snap *catalog.Snapshot) (before, after *catalog.Newest) {
+	group, wanted := v.config.Group, v.config.Subscribe
+	rule := &catalogv1.KeepRule{Tags: wanted.Tags.Filter()}
+	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
+		rule = nil
+	}
+	return snap.Newest(snap.Keep()).For(group).Under(snap.KeepRule()),
+		snap.Newest(uint32(wanted.Keep)).For(group).Under(rule) //nolint:gosec // the configuration was validated
+}
+
+// liveTags returns those records of a repository that the last rollout moved, and the moving tags of earlier ones.
+func liveTags(shown []*catalogv1.Record, group string) (live []*catalogv1.Record) {
+	var latest *catalogv1.Record
+	for _, raw := range shown {
+		if id, _ := lastRollout(raw, group); id != "" && !catalog.Expired(raw) {
+			if live = append(live, raw); latest == nil || releasedLater(raw, latest, group) {
+				latest = raw
+			}
+		}
+	}
+	last, _ := lastRollout(latest, group)
+	return slices.DeleteFunc(live, func(raw *catalogv1.Record) bool {
+		id, _ := lastRollout(raw, group)
+		other := func(t catalog.Target) bool { return t.Descriptor.GetDigest() != catalog.ShownBy(raw, group) }
+		return id != last && len(raw.GetHistory()) == 0 && !slices.ContainsFunc(catalog.Content(raw), other)
+	})
+}
+
+// narrows reports whether a filter certainly selects no tag that an earlier one left out.
+func narrows(f, earlier *catalogv1.TagFilter) bool {
+	within := func(some, all []string) bool {
+		return !slices.ContainsFunc(some, func(entry string) bool { return !slices.Contains(all, entry) })
+	}
+	sameRule := func(a, b *catalogv1.TagRule) bool { return proto.Equal(a, b) }
+	return earlier == nil || slices.EqualFunc(f.GetRules(), earlier.GetRules(), sameRule) &&
+		within(earlier.GetExclude(), f.GetExclude()) &&
+		(len(earlier.GetInclude()) == 0 || len(f.GetInclude()) > 0 && within(f.GetInclude(), earlier.GetInclude()))
+}
