@@ -67,6 +67,9 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		}
 	}
 	w.addBudget(resp, raw, view.Groups)
+	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == causes.CauseSubscription {
+		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
+	}
 	v.judge()
 	if ref, h := catalog.RefOf(raw), overview.FindSite(view, resp.GetSite()); catalog.IsPurge(raw) && h != nil {
 		v.purged(w.Overview.SiteRef(w.Node.Health(ref), h, ref, raw), w.Overview.Purge(raw).GetKeptBy())
