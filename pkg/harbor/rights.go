@@ -35,6 +35,7 @@ func AgentRights(webhooks bool) []Right {
 		{false, "repository", "delete", "remove purged images, and cancel uploads, whose files would stay for a week"},
 		{false, "artifact", "list", "compare a whole repository with one request, and see when its tags were pushed"},
 		{false, "artifact", "read", "see what a tag shows if Harbor forbids to pull the image"},
+		{false, "scan", "create", "scan an image that Harbor forbids to pull until it is scanned"},
 		{false, "tag", "delete", "delete what headquarters deletes"},
 		{false, "tag-retention", "read", "name retention rules that work against fanout"},
 		{false, "immutable-tag", "list", "name rules for immutable tags that work against fanout"},

@@ -16,28 +16,37 @@ import (
 
 // Resolve returns the descriptor of a tag or digest, without an artifact type. It sends HEAD, and GET if the
 // response to HEAD is incomplete. For content that a rule of Harbor forbids to pull, it may get the digest
-// from Harbor's API, without a size.
+// from Harbor's API, without a size. Look also returns that refusal.
 func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descriptor, error) {
 	return c.resolveAs(ctx, repo, reference, c.pull(repo))
 }
 
 func (c *Client) resolveAs(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
-	if err := checkReference(repo, reference); err != nil {
-		return nil, err
+	d, refusal, err := c.lookAs(ctx, repo, reference, scopes)
+	if d == nil && err == nil {
+		return nil, refusal
 	}
-	d, err := c.resolveByPull(ctx, repo, reference, scopes)
-	if c.harbor && errors.Is(err, ErrPullRule) {
-		if d, apiErr := c.harborArtifact(ctx, repo, reference); apiErr == nil {
-			return d, nil
+	return d, err
+}
+
+func (c *Client) lookAs(ctx context.Context, repo, reference string, scopes []string) (d *Descriptor, refusal, err error) {
+	if err := checkReference(repo, reference); err != nil {
+		return nil, nil, err
+	}
+	d, err = c.resolveByPull(ctx, repo, reference, scopes)
+	if errors.Is(err, ErrPullRule) {
+		if c.harbor {
+			d, _ = c.harborArtifact(ctx, repo, reference) // the account may lack the right
 		}
+		return d, err, nil
+	}
+	if err == nil {
+		err = c.finishDeletion(ctx, repo, reference, d.GetDigest())
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	if err := c.finishDeletion(ctx, repo, reference, d.GetDigest()); err != nil {
-		return nil, err
-	}
-	return d, nil
+	return d, nil, nil
 }
 
 func (c *Client) resolveByPull(ctx context.Context, repo, reference string,

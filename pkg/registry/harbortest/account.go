@@ -51,6 +51,7 @@ var grantable = []right{
 	{false, "repository", "delete"}, {false, "artifact", "list"}, {false, "artifact", "read"}, {false, "tag", "delete"},
 	{false, "tag", "create"}, {false, "notification-policy", "list"}, {false, "notification-policy", "create"},
 	{false, "notification-policy", "update"}, {false, "tag-retention", "read"}, {false, "immutable-tag", "list"},
+	{false, "scan", "create"},
 }
 
 // rights returns what the account may do. h.mu is held.

@@ -1,0 +1,109 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+// Look is Resolve that also returns the refusal if a rule forbids to pull the manifest. With a refusal, d is nil
+// unless Harbor's API tells the digest. It does not count as a pull.
+func (c *Client) Look(ctx context.Context, repo, reference string) (d *Descriptor, refusal, err error) {
+	return c.lookAs(ctx, repo, reference, c.pull(repo))
+}
+
+// CheckPull returns an error unless the registry serves a manifest. It does not count as a pull.
+func (c *Client) CheckPull(ctx context.Context, repo, reference string) error {
+	if err := checkReference(repo, reference); err != nil {
+		return err
+	}
+	_, err := c.resolveByPull(ctx, repo, reference, c.pull(repo))
+	return err
+}
+
+// PullRules describes the settings of a Harbor project that can forbid a pull.
+type PullRules struct {
+	// Scanned means that only scanned images without severe vulnerabilities are served.
+	Scanned bool
+	// Signed means that only signed images are served.
+	Signed bool
+	// ScanOnPush means that each put of a manifest starts a scan. That discards the previous report.
+	ScanOnPush bool
+}
+
+// PullRules returns the rules of a repository's project. Only Harbor has any.
+func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) {
+	if !c.harbor {
+		return PullRules{}, nil
+	}
+	project, _, err := c.harborProject(repo)
+	if err != nil {
+		return PullRules{}, err
+	}
+	var answer struct{ Metadata map[string]string }
+	err = c.getJSON(ctx, call{op: OpFindProject, repo: repo, path: harborAPI + "/projects/" + url.PathEscape(project),
+		header: http.Header{"X-Is-Resource-Name": {"true"}}}, &answer)
+	on := func(key string) bool { return answer.Metadata[key] == "true" }
+	return PullRules{
+		Scanned: on("prevent_vul"), Signed: on("enable_content_trust") || on("enable_content_trust_cosign"),
+		ScanOnPush: on("auto_scan"),
+	}, err
+}
+
+// rescanAfter is the time after which a scan that has failed is started again.
+const rescanAfter = 10 * time.Minute
+
+// EnsureScan asks Harbor to scan an image that has no report, and reports whether a scan is running. It never replaces
+// a report, because Harbor refuses pulls while it scans. It returns ErrUnsupported for other registries.
+func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running bool, err error) {
+	if !c.harbor {
+		return false, fmt.Errorf("scan %s@%s: %w", repo, digest, ErrUnsupported)
+	}
+	path, err := c.harborArtifactPath(repo, digest)
+	if err = errors.Join(err, checkDigest(repo, digest)); err != nil {
+		return false, err
+	}
+	var artifact struct {
+		Scans map[string]struct {
+			Status string    `json:"scan_status"`
+			Ended  time.Time `json:"end_time"`
+		} `json:"scan_overview"`
+	}
+	err = c.getJSON(ctx, call{op: OpLookUp, repo: repo, ref: digest, path: path + "?with_scan_overview=true"}, &artifact)
+	if err != nil {
+		return false, err
+	}
+	for _, scan := range artifact.Scans {
+		switch scan.Status {
+		case "Pending", "Scheduled", "Running":
+			return true, nil
+		case "Error": // also if the scanned copy of the image was deleted; then it has no time
+			if time.Since(scan.Ended) < rescanAfter {
+				return false, nil
+			}
+		default:
+			return false, nil
+		}
+	}
+	resp, err := c.do(ctx, call{op: OpLookUp, repo: repo, ref: digest, method: http.MethodPost, api: true, path: path + "/scan",
+		want: []int{http.StatusAccepted, http.StatusConflict}}) // a conflict is with a scan that has just begun
+	if err != nil {
+		return false, err
+	}
+	closeBody(resp)
+	return true, nil
+}
+
+// getJSON reads a document of Harbor's API.
+func (c *Client) getJSON(ctx context.Context, in call, out any) error {
+	in.method, in.api, in.want = http.MethodGet, true, []int{http.StatusOK}
+	resp, err := c.do(ctx, in)
+	if err != nil {
+		return err
+	}
+	defer closeBody(resp)
+	return c.decode(ctx, in, resp, out)
+}
