@@ -61,7 +61,7 @@ groups:
       description: They have failed for half an hour and are retried. fanoutctl why REF SITE shows the reason, such as a quota, a missing right or an immutable tag, and what to do.
       runbook: docs/operations.md#symptoms-and-causes
   - alert: FanoutPushNotPublished
-    expr: sum by (instance) (fanout_unpublished_pushes) > 0
+    expr: sum by (instance) (fanout_unpublished_pushes{cause!="pull-rule"}) > 0
     for: 10m
     labels: {severity: warning}
     annotations:

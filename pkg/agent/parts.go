@@ -121,7 +121,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
-		History: a.history, Manifest: a.Store.Manifest, Dial: a.Peers.Conn,
+		History: a.history, Manifest: a.Store.Manifest, Dial: a.Peers.Conn, Explain: a.explainer.Explain,
 		Compare: func(ref catalog.Ref) { a.Queue.AddUnlessWaiting(work.KeyOf(ref)) },
 	})
 	return err
@@ -208,7 +208,7 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
-		Peers: a.Peers, Issuer: authority, Sites: a.overview, Desired: a.desired, Spool: a.Store.Spool(),
+		Peers: a.Peers, Issuer: authority, Sites: a.overview, Desired: a.desired, Refs: a.refs, Spool: a.Store.Spool(),
 		Explainer: a.explainer, Faults: a.faults.All, LinkRate: a.sites.Fetcher.LinkRate,
 		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Notifications: &a.publisher.Webhooks,
 		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: a.history.Existing.Images.Load,

@@ -19,6 +19,9 @@ type Receipt struct {
 	// BytesReceived and BytesSaved are what the delivery cost, and what deltas saved. They are only shown to people,
 	// and are not signed, so that older agents can verify the rest.
 	BytesReceived, BytesSaved int64
+	// Refusal says why the registry does not serve the image of the tag, and Fix what a person does about it. Then Shown
+	// is empty. They are not signed either.
+	Refusal, Fix string
 }
 
 // ReceiptMessage returns what a site signs with the key of its certificate.

@@ -89,7 +89,7 @@ func (s *script) call(function string, documents ...any) (texts []string) {
 // others are the words of registries, of people and of tests in the stored answers. The page quotes them.
 var others = []string{
 	"Failed to process request due to 'app:1' configured as immutable", "the resource is being changed",
-	"current image with 2 vulnerabilities cannot be pulled due to configured policy",
+	"current image with 2 vulnerabilities",
 	"the fair", "page 7 already freed", "it is stale", "it says why", "add it", "give it", "look above", "start it", "look at it",
 }
 

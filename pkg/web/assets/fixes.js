@@ -19,7 +19,7 @@ export const fixes = [
   ["put %s into a project: set registry.names: [{match: \"*\", as: \"library/*\"}] in the configuration of %s, and restart its agent", "把 {0} 放入一个项目：在 {1} 的配置中设置 registry.names: [{match: \"*\", as: \"library/*\"}]，并重启其代理"],
   ["remove subscribe.platforms from the configuration of %s, and restart its agent", "删除 {0} 配置中的 subscribe.platforms，并重启其代理"],
   ["raise the quota of project %s in %s", "在 {1} 中提高项目 {0} 的配额"],
-  ["exempt the image from that policy of project %s in %s", "在 {1} 中让此镜像不受项目 {0} 的该策略限制"],
+  ["scan, sign or fix the image, as project %s in %s requires", "按 {1} 中项目 {0} 的要求扫描、签名或修复镜像"],
   ["change the rule for immutable tags of %s in %s", "在 {1} 中修改 {0} 的不可变标签规则"],
   ["turn off read-only mode in %s", "在 {0} 中关闭只读模式"],
   ["create %s in %s", "在 {1} 中创建{0}"],

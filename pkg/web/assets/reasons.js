@@ -52,6 +52,7 @@ const zh = {
   "PlanSet": "已设置计划",
   "NewestDeleted": "最新镜像被删除",
   "PoliciesSet": "已设置策略",
+  "PullRefused": "拉取被拒绝",
   "Published": "已发布",
   "PushOverwritten": "推送被覆盖",
   "RateOverridden": "速率已临时调整",

@@ -9,7 +9,7 @@ export const summaries = [
   ["the quota of project %s is used up", "项目 {0} 的配额已用完"],
   ["%s of %s, and %s more are needed", "已用 {0}，上限 {1}，还需 {2}"],
   ["%s of %s, of which %s are held content, and %s more are needed", "已用 {0}，上限 {1}，其中 {2} 是保留的内容，还需 {3}"],
-  ["a policy of the registry forbids pulling %s, for example because it is vulnerable or not signed", "镜像仓库的策略禁止拉取 {0}，例如因为它含漏洞或未签名"],
+  ["a policy of the registry forbids pulling %s", "镜像仓库的策略禁止拉取 {0}"],
   ["a rule of the registry makes %s immutable", "镜像仓库的规则使 {0} 不可变"],
   ["the registry is in read-only mode", "镜像仓库处于只读模式"],
   ["project %s is a proxy cache and accepts no pushes", "项目 {0} 是代理缓存，不接受推送"],

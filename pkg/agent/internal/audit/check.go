@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
@@ -101,7 +102,7 @@ func (l *defects) add(manifest bool, digest string, f *local.Fault) {
 // defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
 func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Fault, note string) local.Defect {
 	return local.Defect{
-		Ref: ref, Kind: f.Kind, Digest: digest, Reason: f.Reason + note, Err: f.Err, Manifest: manifest,
+		Ref: ref, Kind: f.Kind, Digest: digest, Reason: f.Reason + note, Err: f.Err, Manifest: manifest, Forbidden: f.Forbidden,
 	}
 }
 
@@ -113,7 +114,10 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 	c.counts.refs.Add(1)
 	l := &defects{ref: ref}
 	defer func() { f.diffs = l.list }()
-	d, err := c.site.Registry.Resolve(ctx, ref.Repository, ref.Tag)
+	d, refusal, err := c.site.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
+	if d == nil && err == nil {
+		err = refusal
+	}
 	switch {
 	case ctx.Err() != nil:
 		return f, ctx.Err()
@@ -138,6 +142,12 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 			Reason: "the tag shows another digest", Manifest: true,
 		})
 		return f, nil
+	}
+	if refusal == nil && !tagsOnly {
+		refusal = c.site.Registry.CheckPlatforms(ctx, ref.Repository, want)
+	}
+	if errors.Is(refusal, registry.ErrPullRule) {
+		l.add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
 	if !tagsOnly {
 		if err := c.checkRoot(ctx, rec, rec.GetTarget(), l.add); err != nil {

@@ -23,6 +23,13 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 		if d.Ref == (catalog.Ref{}) || x.Desired.Shadows(d.Ref.Repository) {
 			continue
 		}
+		if d.Forbidden {
+			obstacles[d.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
+			if err := x.Refs.RequestRepair(d.Ref); err != nil { // which asks for a scan, and reports the refusal
+				return obstacles, err
+			}
+			continue
+		}
 		damaged := d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
 		if place := d.Ref.Repository + "@" + d.Digest; damaged && !dropped[place] {
 			dropped[place] = true

@@ -121,7 +121,7 @@ func (v *verifying) checkAll(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if len(f.diffs) == 1 && f.diffs[0].Kind == local.KindUnreadable {
+		if len(f.diffs) == 1 && f.diffs[0].Kind == local.KindUnreadable && !f.diffs[0].Forbidden {
 			unreadable++
 		} else {
 			unreadable = 0

@@ -92,6 +92,19 @@ var widerCauses = map[string]string{
 // Exact returns the exact cause of a problem.
 func Exact(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
 
+const causePullRule = "pull-rule"
+
+// IsPullRule reports whether a problem is that a rule of the registry refuses a pull.
+func IsPullRule(t *treev1.Trouble) bool { return t.GetCause() == causePullRule }
+
+// Refusal returns such a problem from the words of the site that has it, or nil without a summary.
+func Refusal(summary, fix string) *treev1.Trouble {
+	if summary == "" {
+		return nil
+	}
+	return New(causePullRule, summary, fix)
+}
+
 // Cause is a reason why a ref can't be delivered or published. Names in braces in summary and fix are placeholders,
 // see Explainer.placeholders.
 type Cause struct {
@@ -132,9 +145,9 @@ var All = []Cause{
 	{"quota", when(opsWrite, both(of(registry.ErrQuota), answered(400, 499))),
 		"the quota of project {project} is used up{figures}",
 		"raise the quota of project {project} in {registry}"},
-	{"pull-rule", when(opsRead, of(registry.ErrPullRule)),
-		"a policy of the registry forbids pulling {ref}, for example because it is vulnerable or not signed",
-		"exempt the image from that policy of project {project} in {registry}"},
+	{causePullRule, when(opsRead, of(registry.ErrPullRule)),
+		"a policy of the registry forbids pulling {ref}{said}",
+		"scan, sign or fix the image, as project {project} in {registry} requires"},
 	{"immutable-tag", when(opsTag, of(registry.ErrImmutable)),
 		"a rule of the registry makes {ref} immutable",
 		"change the rule for immutable tags of {there} in {registry}"},

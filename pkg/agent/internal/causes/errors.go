@@ -161,3 +161,13 @@ func (e *noAccountError) Unwrap() error { return e.Err }
 
 // ErrUnkept ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
 var ErrUnkept = errors.New("the delivery was interrupted")
+
+// RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
+type RefusedError struct {
+	Ref   catalog.Ref
+	Waits bool // nothing has failed: the tag has not moved, or a scan is running
+	Err   error
+}
+
+func (e *RefusedError) Error() string { return e.Err.Error() }
+func (e *RefusedError) Unwrap() error { return e.Err }

@@ -52,6 +52,9 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if errors.As(err, &e) && ref == (catalog.Ref{}) {
 		ref.Repository = e.Repository
 	}
+	if refused := new(RefusedError); errors.As(err, &refused) {
+		ref = refused.Ref // it may be another ref of the same set
+	}
 	values := x.placeholders(ref)
 	x.addDetails(values, c, err)
 	t := New(c.Name, fill(c.summary, values), fill(x.fixOf(c, err), values))
@@ -293,6 +296,7 @@ func quote(err error) string {
 		} else {
 			text = innermost(text)
 		}
+		text, _, _ = strings.Cut(text, harborSetting)
 		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
 	case errors.As(err, &refusal):
 		text = refusal.Message

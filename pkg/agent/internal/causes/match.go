@@ -31,6 +31,9 @@ var (
 	opsNamed    = slices.Concat(opsRead, opsChange, opsProject) // with the name of a repository
 )
 
+// harborSetting begins the long end of Harbor's refusal of a pull, which only names its setting.
+const harborSetting = " cannot be pulled due to"
+
 // when matches errors of some requests to a registry.
 func when(ops []registry.Operation, is func(error) bool) func(error) bool {
 	return func(err error) bool {

@@ -41,6 +41,8 @@ type delivery struct {
 	recheckHold bool          // ask the registry whether the hold exists
 	inOrder     bool          // the tag waits for older ones
 	signs       []catalog.Ref // the refs that wait for this delivery, since it restores their signature
+	prove       bool          // the tag moves only if the registry serves the image: see needsProof
+	served      bool          // the registry has served the image by its tag
 	// start is called before the tag moves, and waits for the tags that move together with it.
 	start func(context.Context) error
 
@@ -249,7 +251,6 @@ func (d *delivery) setBytesLeft(n int64) {
 }
 
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
-	repo := d.repo
 	if s.Kind != reconcile.PutTag {
 		d.wrote.Store(true)
 	}
@@ -264,14 +265,7 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	case reconcile.MountBlob, reconcile.FetchBlob:
 		return d.traceBlob(ctx, s)
 	case reconcile.PutManifest:
-		m, err := d.manifest(ctx, s.Digest)
-		if err != nil {
-			return err
-		}
-		if err := d.site.Registry.PutManifest(ctx, repo, s.Digest, m); err != nil {
-			return err
-		}
-		return d.site.Store.MarkManifests(repo, store.Held, s.Digest)
+		return d.putByDigest(ctx, s.Digest)
 	case reconcile.PutReferrer:
 		return d.putReferrer(ctx, s.Digest)
 	case reconcile.PutTag:
@@ -284,12 +278,18 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		if d.inOrder && d.waitsInLine() {
 			return causes.ErrInLine
 		}
+		if d.prove {
+			if err := d.proveServed(ctx); err != nil {
+				return err
+			}
+		}
 		if err := d.start(ctx); err != nil {
 			return err
 		}
 		ctx, span := d.site.Tracer.Start(ctx, spans.Tag)
 		err := d.putTag(ctx)
 		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.repo, d.ref.Tag, d.rec.GetTarget().GetDigest()) == nil
 		return err
 	}
 	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)

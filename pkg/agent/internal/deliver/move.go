@@ -46,7 +46,7 @@ func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) err
 // apply prepares a move, calls start, and changes the tag.
 func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Context) error) error {
 	if m.d != nil {
-		m.d.start = start
+		m.d.start, m.d.prove = start, dr.needsProof(m)
 		return m.d.carryOut(ctx)
 	}
 	if err := start(ctx); err != nil {
@@ -73,9 +73,14 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	if m.d == nil {
 		dr.Events.Normal("Removed", m.ref.String(), text)
 	} else {
-		dr.Events.Normal("Delivered", m.ref.String(), text)
+		if m.d.served {
+			dr.Events.Normal("Delivered", m.ref.String(), text)
+		}
 		dr.Counts.Delivered(m.seenAt)
 		dr.Refs.SetLacking(m.ref, digest, m.d.older)
+	}
+	if err := dr.noteServed(m); err != nil {
+		return err
 	}
 	if !m.returns {
 		return dr.Refs.Delivered(m.rec, m.seenAt)

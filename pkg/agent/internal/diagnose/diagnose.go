@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -51,6 +52,7 @@ type Doctor struct {
 	Issuer    *issuer.Issuer
 	Sites     Sites
 	Desired   *desired.View
+	Refs      *refs.Table
 	Spool     *store.Spool
 	Explainer *causes.Explainer
 	// Faults returns the settings that can't do what their author meant.
@@ -158,6 +160,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		checks = append(checks, d.CheckRights(ctx)...)
 		checks = append(checks, d.CheckMissing(ctx)...)
 		checks = append(checks, d.checkTagRules(ctx)...)
+		checks = append(append(checks, d.checkPulls()...), d.checkRescans(ctx)...)
 		checks = append(append(checks, d.CheckNotifications(ctx)...), d.CheckSweep())
 		if d.Config.Headquarters() {
 			checks = append(checks, d.CheckExisting(), d.CheckPushes())
@@ -166,6 +169,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		checks = append(append(checks, d.checkAllowed()), d.checkUnused()...)
 	}
+	checks = append(checks, d.checkPullsBelow()...)
 	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))
 }
 

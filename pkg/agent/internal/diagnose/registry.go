@@ -291,5 +291,11 @@ func (d *Doctor) CheckPushes() Check {
 	if len(fixes) == 0 {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}
-	return Fail(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
+	c := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
+	for _, p := range pending {
+		if t := p.GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
+			c.State = CheckFail
+		}
+	}
+	return c
 }

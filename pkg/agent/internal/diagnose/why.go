@@ -156,13 +156,18 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record) 
 func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	shown, err := w.Registry.Observe(ctx, ref)
+	shown, refusal, err := w.Registry.LookWhole(ctx, ref, v.Want)
 	if err != nil {
 		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), words.Error(err)
 	} else {
-		w.confirm(h, raw, v.Digest, trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: shown})
+		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: shown}
+		if refusal != nil && v.State == states.Delivered {
+			t := w.Explainer.Explain(ref, refusal)
+			r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend()
+		}
+		w.confirm(h, raw, v.Digest, r)
 	}
-	if err == nil && shown != v.Want && states.Of(h) != states.Expired {
+	if err == nil && (shown != v.Want || refusal != nil) && states.Of(h) != states.Expired {
 		w.Compare(ref)
 	}
 	if states.Of(h) != states.Delivered {

@@ -24,12 +24,15 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why work.Cau
 	if err != nil {
 		return err
 	}
-	ours, err := k.Registry.Observe(ctx, ref)
+	ours, refusal, err := k.Registry.Look(ctx, ref)
 	if err != nil {
 		return k.leaveUnread(f, err)
 	}
 	k.gather(f, ours)
 	k.Announced.NoteShown(f.key, ours, f.since)
+	if err := k.checkServed(ctx, f, refusal); err != nil {
+		return err
+	}
 	return k.decideAndAct(ctx, f)
 }
 

@@ -48,6 +48,11 @@ func (r *Reporter) Failed(key work.Key, err error, failures int, wait time.Durat
 	err = r.withFreeSpace(err)
 	r.Explainer.NoteMissing(ref.Repository, err)
 	cause := r.Explainer.Explain(ref, err)
+	failure := refs.Failure{Err: err, Cause: cause, Attempts: failures, Next: time.Now().Add(wait)}
+	if causes.IsPullRule(cause) {
+		r.refused(ref, failure)
+		return
+	}
 	shown := any(cause.GetSummary())
 	if cause.GetCause() == "agent-error" {
 		shown = err // the advice is to report it with the log
@@ -63,7 +68,7 @@ func (r *Reporter) Failed(key work.Key, err error, failures int, wait time.Durat
 	if errors.Is(err, registry.ErrUnavailable) {
 		r.Recheck.Set()
 	}
-	r.Refs.Fail(ref, refs.Failure{Err: err, Cause: cause, Attempts: failures, Next: time.Now().Add(wait)})
+	r.Refs.Fail(ref, failure)
 }
 
 // withFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says

@@ -15,6 +15,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
@@ -50,6 +51,9 @@ type History interface {
 // Registry is what the keeper reads in this site's registry. *local.Registry implements it.
 type Registry interface {
 	Observe(context.Context, catalog.Ref) (digest string, err error)
+	Look(context.Context, catalog.Ref) (digest string, refusal, err error)
+	CheckPlatforms(ctx context.Context, repo, digest string) error
+	HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError
 	IsListed(context.Context, catalog.Ref) (bool, error)
 }
 

@@ -23,12 +23,15 @@ const standbyPoll = 5 * time.Second
 func (k *Keeper) Work(ctx context.Context) {
 	k.Queue.Prioritize(k.priority)
 	k.Queue.Serve(ctx, work.Workers, func(key work.Key) {
+		ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 		err := k.handle(k.Queue.Working(ctx, key), key)
+		if err == nil {
+			err = k.Refs.Refusal(ref) // last, so that it holds up no other work for the ref
+		}
 		if ctx.Err() != nil {
 			k.Queue.Done(key, 0)
 			return
 		}
-		ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 		if errors.Is(err, causes.ErrNoPlace) {
 			k.Refs.AwaitPlace(ref)
 			k.Queue.AwaitPlace(key)
@@ -74,6 +77,10 @@ func (k *Keeper) retryAfter(key work.Key, err error) (wait time.Duration, firm b
 			k.Failed(key, err, failures+1, wait)
 		}
 		return wait, false
+	case errors.Is(err, registry.ErrPullRule):
+		wait = k.refusalWait(key, err, failures)
+		k.Failed(key, err, failures+1, wait)
+		return wait, wait > work.BackoffMax
 	case errors.As(err, new(deliver.StandbyError)):
 		k.Logger.Debug("another member works on a ref", "ref", key.Repository+":"+key.Tag, "reason", err)
 		return work.Delay(k.Env, failures, standbyPoll, 0), false
@@ -136,7 +143,7 @@ func (k *Keeper) reconcileRef(ctx context.Context, ref catalog.Ref, why work.Cau
 	}
 	// The registry may refuse the tag and still take the content.
 	ahead := k.Deliverer.FetchAhead(ctx, ref)
-	if errors.Is(err, causes.ErrInLine) {
+	if errors.Is(err, causes.ErrInLine) || errors.Is(err, registry.ErrPullRule) {
 		return cmp.Or(ahead, err)
 	}
 	return cmp.Or(err, ahead)

@@ -25,6 +25,7 @@ type Defect struct {
 	Kind, Digest, Shown, Reason string
 	Err                         string // the full error that the reason summarizes
 	Manifest                    bool   // the digest is that of a manifest
+	Forbidden                   bool   // see Fault
 	Accepted                    bool   // by the settings it may stay
 }
 

@@ -18,6 +18,7 @@ import (
 type Registry struct {
 	*registry.Client
 	Headquarters bool
+	ServesAll    bool // it has no rules that refuse a pull
 	Store        naming.Store
 	// Stored returns what this site did last with a ref.
 	Stored func(catalog.Ref) (refs.Stored, error)
@@ -37,21 +38,27 @@ type Registry struct {
 
 // Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.
 //
-// If a rule of the registry forbids to pull it, sites below headquarters assume that it is what they
-// delivered last, so that a new version replaces it. At headquarters it may be a push that was never read,
-// which must not be replaced.
+// If a rule forbids to pull it and the registry does not tell the digest, sites below headquarters assume that it is what
+// they delivered last, so that a new version replaces it. At headquarters it may be a push that was never read, which
+// must not be replaced.
 func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
-	d, err := r.Resolve(ctx, ref.Repository, ref.Tag)
+	digest, _, err := r.Look(ctx, ref)
+	return digest, err
+}
+
+// Look is Observe that also returns the refusal if a rule forbids to pull the tag.
+func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
+	d, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
 	switch {
-	case errors.Is(err, registry.ErrNotFound):
-		return "", nil
-	case errors.Is(err, registry.ErrPullRule) && !r.Headquarters:
-		st, err := r.Stored(ref)
-		return st.Base, err
 	case err != nil:
-		return "", err
+		return "", nil, unlessMissing(err)
+	case d != nil:
+		return d.GetDigest(), refusal, nil
+	case r.Headquarters:
+		return "", nil, refusal
 	}
-	return d.GetDigest(), nil
+	st, err := r.Stored(ref)
+	return st.Base, refusal, err
 }
 
 // IsListed reports whether the registry lists a tag, even if its manifest is missing.

@@ -45,6 +45,8 @@ type Deps struct {
 	Manifest func(digest string) (store.Manifest, error)
 	// Dial returns the connection to another agent.
 	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	// Explain says what an error of this site means for a ref.
+	Explain func(catalog.Ref, error) *treev1.Trouble
 	// Compare queues a ref whose tag was found to differ.
 	Compare func(catalog.Ref)
 }

@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -82,13 +83,13 @@ func (o *Overview) SignReceipts(
 		}
 		if now {
 			o.look(ctx, ref, &r)
-		} else if !known {
+		} else if !known || o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held {
 			continue
 		}
 		list = append(list, r)
 		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{Ref: r.Ref, Epoch: r.Epoch, Revision: r.Revision,
 			Digest: r.Digest, Accepted: r.Accepted, Asked: r.Asked, Shown: r.Shown,
-			BytesReceived: r.BytesReceived, BytesSaved: r.BytesSaved})
+			BytesReceived: r.BytesReceived, BytesSaved: r.BytesSaved, Refusal: causes.Refusal(r.Refusal, r.Fix)})
 	}
 	if o.Identity == nil {
 		return out, nil
@@ -141,17 +142,25 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	return r, st.Known || pending != nil, nil
 }
 
-// look adds to a receipt what the registry shows now. If the agent does not know that yet, it compares the ref at once.
+// look adds to a receipt what the registry serves now. If the agent does not know that yet, it compares the ref at once.
 func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) {
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
-	shown, err := o.Registry.Observe(ctx, ref)
+	shown, refusal, err := o.Registry.LookWhole(ctx, ref, r.Digest)
 	if err != nil {
 		return
 	}
-	r.Asked, r.Shown = true, shown
-	if shown != r.Digest && o.Refs.Pending(ref) == nil {
+	pending := o.Refs.Pending(ref)
+	if refusal != nil && states.Of(pending) == states.Held {
+		o.Compare(ref)
+		return // nothing is confirmed, and the report names the refusal
+	}
+	if r.Asked, r.Shown = true, shown; refusal != nil {
+		t := o.Explain(ref, refusal)
+		r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend() // older agents read only what is shown
+	}
+	if r.Shown != r.Digest && pending == nil {
 		o.Compare(ref)
 	}
 }

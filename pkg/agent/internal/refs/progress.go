@@ -65,8 +65,9 @@ func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*tr
 // was left as it is for an earlier record, that is decided again for this one.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.report(ref, func(p *treev1.PendingRef) {
-		if isLeft(p.State) && p.Revision < revision {
+		if (isLeft(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
 			p.State, p.Reason, p.Trouble = Waiting, "", nil // the content of the new record may not be here
+			p.Attempts, p.NextAttempt, p.Refused = 0, nil, false
 		}
 		p.Revision = revision
 	})
@@ -90,6 +91,9 @@ func (t *Table) Wait(ref catalog.Ref, revision uint64, reason string) {
 // attempt ends. The reason why the tag was left as it is goes.
 func (t *Table) Begin(ref catalog.Ref, revision uint64, shows string) {
 	t.report(ref, func(p *treev1.PendingRef) {
+		if p.State != Failed && causes.IsPullRule(p.Trouble) && p.Revision == revision {
+			return // it only asks again
+		}
 		if p.Attempts == 0 && p.State != Delivering {
 			p.Reason, p.Trouble = "", nil
 		}
@@ -190,8 +194,8 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
 }
 
 // Done notes that the tag shows what a revision asks for. Mostly the ref is then synced. But it stays pending
-// while content for a later wave is missing. It is Held while the group waits for the newest release, and
-// Accepted while foreign layers are missing.
+// while content for a later wave is missing, and while the registry does not serve the image. It is Held while the
+// group waits for the newest release, and Accepted while foreign layers are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	raw, rec := t.deps.Desired.Record(ref)
 	staged := len(raw.GetReleases()) > 0 && !catalog.Optional(raw) && t.deps.Desired.Keeps(ref)
@@ -199,6 +203,10 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 	shows, current := catalog.TagDigest(rec), raw.GetRevision() == revision
+	if shows != "" && t.Unserved(ref) == shows {
+		t.report(ref, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
+		return
+	}
 	if reason := desired.HeldReason(raw, rec); staged && current && reason != "" {
 		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason, Cause: causes.Held(raw)})
 		return

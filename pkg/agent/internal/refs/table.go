@@ -4,12 +4,13 @@
 // An entry has a stored part and a part in memory. The stored part says what this site did last with the tag
 // (stored.go, old.go). The part in memory says what is still to do (progress.go, unpublished.go), and has notes
 // that save work or time. After a restart it is built again from the catalog, the registry and the stored part.
-// Only a repair is in both (content.go).
+// Only a repair (content.go) and a refusal (refusal.go) are in both.
 //
 // The package makes no request to the registry or to another site.
 package refs
 
 import (
+	"errors"
 	"sync"
 	"time"
 
@@ -98,11 +99,12 @@ type entry struct {
 	running *running // the delivery in progress
 	putting bool     // it puts the tag just now
 
-	ahead   uint64 // the revision whose content is all here, whatever the tag shows
-	repair  uint64 // the number of the last loss that is not repaired
-	lacking *lackingLayers
-	dispute *dispute
-	standby *standby
+	ahead    uint64 // the revision whose content is all here, whatever the tag shows
+	repair   uint64 // the number of the last loss that is not repaired
+	lacking  *lackingLayers
+	unserved *unserved
+	dispute  *dispute
+	standby  *standby
 
 	// These notes may be dropped at any time.
 	seen   *seenRecord
@@ -129,7 +131,7 @@ func Open(deps Deps) (*Table, error) {
 	t.pushed = bounded(func(e *entry) { e.pushed = nil })
 	t.effort = bounded(func(e *entry) { e.effort = nil })
 	t.lost = bounded(func(e *entry) { e.lost = "" })
-	return t, t.loadRepairs()
+	return t, errors.Join(t.loadRepairs(), t.loadUnserved())
 }
 
 // get returns a copy of a ref's entry.

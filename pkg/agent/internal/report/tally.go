@@ -5,6 +5,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -39,7 +40,8 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	state := p.GetState()
 	// A ref that is tried again counts as failed: an attempt may last half a minute, and the wait for it a part of a second.
 	keep(&t.failed, state == refs.Failed || state == refs.Delivering && p.GetRefused())
-	keep(&t.refused, state == refs.Unpublished && p.GetAttempts() > 0)
+	// A push that Harbor blocks until it is scanned or signed only waits.
+	keep(&t.refused, state == refs.Unpublished && p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble()))
 	keep(&t.publishing, state == refs.Unpublished)
 	keep(&t.drifted, state == refs.Drifted)
 	if t.bytesLeft += n * p.GetBytesLeft(); tree.Unpublished(p) {

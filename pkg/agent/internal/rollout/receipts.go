@@ -161,7 +161,8 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	for i, r := range resp.GetReceipts() {
 		list[i] = trust.Receipt{Ref: r.GetRef(), Epoch: r.GetEpoch(), Revision: r.GetRevision(), Digest: r.GetDigest(),
 			Accepted: r.GetAccepted(), Asked: r.GetAsked(), Shown: r.GetShown(),
-			BytesReceived: r.GetBytesReceived(), BytesSaved: r.GetBytesSaved()}
+			BytesReceived: r.GetBytesReceived(), BytesSaved: r.GetBytesSaved(),
+			Refusal: r.GetRefusal().GetSummary(), Fix: r.GetRefusal().GetMend()}
 	}
 	return list
 }

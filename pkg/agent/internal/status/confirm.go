@@ -36,6 +36,9 @@ func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own 
 			s.State, s.Trouble = string(states.Delivered), nil
 		}
 		return
+	case r.Refusal != "" && shown == "" && r.Digest == want:
+		s.State, s.Reason, s.Trouble, s.Confirmed = string(states.Failed), r.Refusal, causes.Refusal(r.Refusal, r.Fix), true
+		return
 	case shown == want:
 		s.Confirmed = r.Asked
 		return

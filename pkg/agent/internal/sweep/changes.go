@@ -181,3 +181,14 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 	}
 	s.Changes.asked(repo, false)
 }
+
+// isGuarded reports whether this sweep asks for all tags of a repository because a rule may refuse them. No list shows
+// that, and a new scan report or a new rule changes no repository.
+func (s *Sweeper) isGuarded(ctx context.Context, repo string) bool {
+	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != regular || !s.Changes.rereads(repo, s.number) {
+		return false
+	}
+	s.pace.Asked++
+	rules, err := s.Registry.PullRules(ctx, repo)
+	return err == nil && (rules.Scanned || rules.Signed)
+}

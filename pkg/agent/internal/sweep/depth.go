@@ -78,6 +78,7 @@ type listing struct {
 	calm    bool              // the sum is that of an earlier sweep, which found nothing to do
 	found   bool              // the lists show something to do
 	pushed  bool              // it has new tags, so all of its tags are asked for
+	guarded bool              // its project has rules that refuse pulls, so all of its tags are asked for
 	movable []*catalogv1.Record
 }
 

@@ -44,6 +44,7 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 	}
 	var indexes map[string]string
 	if err == nil {
+		s.at.guarded = s.isGuarded(ctx, repo)
 		indexes, err = s.sweepTags(ctx, repo, tags)
 	}
 	err = cmp.Or(err, s.sweepRecords(ctx, repo, indexes))
@@ -236,6 +237,9 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	if tags != nil && !listed {
 		return s.sweepMissing(ref, rec, due)
 	}
+	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (shown == "" || shown == unserved) {
+		return nil // it is asked for at a rate of its own
+	}
 	if listed && s.differs(rec, shown) {
 		s.at.found = true
 	} else if !due {
@@ -245,6 +249,9 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return nil
 	}
 	why := s.causeOf(ctx, rec, tags, indexes)
+	if s.at.guarded && !rec.GetDeleted() {
+		why = work.SweptWhole
+	}
 	if why == work.Swept {
 		if shown != "" && s.judged(ref, shown) {
 			return nil

@@ -38,6 +38,8 @@ const (
 	// FetchBackoffMax bounds the wait if there is no source for the content, or no root to publish through. The
 	// problem may be fixed several hops away, without a notice here, and another attempt costs little.
 	FetchBackoffMax = 15 * time.Second
+	// RefusalPause is the mean time between two checks of old refs whose pull the registry refuses, however many there are.
+	RefusalPause = 100 * time.Millisecond
 	// PerRepository bounds the workers for one repository, so that one that hangs does not stop the others.
 	PerRepository = Workers / 4
 	// sweepWorkers bounds the workers for keys of the sweep, so that it neither overloads the registry nor delays
@@ -294,6 +296,13 @@ func (q *Queue) Failures(k Key) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.failed[k]
+}
+
+// Waiting returns the number of keys that wait for their next attempt.
+func (q *Queue) Waiting() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.timers)
 }
 
 // Delay returns the wait after some number of failures: doubled each time up to a limit, with jitter. It is always a

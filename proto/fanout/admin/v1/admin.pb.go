@@ -9,9 +9,9 @@
 package adminv1
 
 import (
-	v1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	v11 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	v12 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
-	v11 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+	v1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -290,7 +290,10 @@ type DeliveryReceipt struct {
 	// bytes_received is how much was fetched from other sites for the digest. It is not signed.
 	BytesReceived int64 `protobuf:"varint,8,opt,name=bytes_received,json=bytesReceived,proto3" json:"bytes_received,omitempty"`
 	// bytes_saved is how much more that would have been without deltas. It is not signed.
-	BytesSaved    int64 `protobuf:"varint,9,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
+	BytesSaved int64 `protobuf:"varint,9,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
+	// refusal is set if the registry has the tag and refuses to serve the image. Then shown is empty. It is not
+	// signed.
+	Refusal       *v1.Trouble `protobuf:"bytes,10,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +389,13 @@ func (x *DeliveryReceipt) GetBytesSaved() int64 {
 		return x.BytesSaved
 	}
 	return 0
+}
+
+func (x *DeliveryReceipt) GetRefusal() *v1.Trouble {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
 }
 
 // PublishRequest names the ref to publish.
@@ -551,9 +561,9 @@ type PublishResponse struct {
 	// published) or "kept" (a push that can't be published; message gives the reason).
 	Found string `protobuf:"bytes,20,opt,name=found,proto3" json:"found,omitempty"`
 	// target is the image that look found.
-	Target *v1.Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
+	Target *v11.Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
 	// referrers are the referrers of that image.
-	Referrers []*v1.Descriptor `protobuf:"bytes,22,rep,name=referrers,proto3" json:"referrers,omitempty"`
+	Referrers []*v11.Descriptor `protobuf:"bytes,22,rep,name=referrers,proto3" json:"referrers,omitempty"`
 	// image_id is the entry of image_ids that this response is about.
 	ImageId string `protobuf:"bytes,30,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// outcome is what became of it: "pinned", "extended", "unchanged", "skipped" or "failed". message gives the
@@ -693,14 +703,14 @@ func (x *PublishResponse) GetFound() string {
 	return ""
 }
 
-func (x *PublishResponse) GetTarget() *v1.Descriptor {
+func (x *PublishResponse) GetTarget() *v11.Descriptor {
 	if x != nil {
 		return x.Target
 	}
 	return nil
 }
 
-func (x *PublishResponse) GetReferrers() []*v1.Descriptor {
+func (x *PublishResponse) GetReferrers() []*v11.Descriptor {
 	if x != nil {
 		return x.Referrers
 	}
@@ -792,17 +802,17 @@ type TreeResponse struct {
 	Groups []*TreeGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// cut_off is set if the group that answers, or a group above it, is attached to no parent. Absent if no
 	// such group is known.
-	CutOff *v11.CutOff `protobuf:"bytes,3,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
+	CutOff *v1.CutOff `protobuf:"bytes,3,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	// no_root describes why the agent's group has no root. Only a root knows the whole subtree, so the response
 	// then has only what this agent knows itself. Empty if a root answered.
 	NoRoot string `protobuf:"bytes,4,opt,name=no_root,json=noRoot,proto3" json:"no_root,omitempty"`
 	// unpublished are known pushes to registries of headquarters that are not published yet. The list is
 	// bounded.
-	Unpublished []*v11.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
+	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
 	// unpublished_total is the number of such pushes, listed or not.
 	UnpublishedTotal uint64 `protobuf:"varint,21,opt,name=unpublished_total,json=unpublishedTotal,proto3" json:"unpublished_total,omitempty"`
 	// unread are registries of headquarters that may have newer pushes which this agent does not know about.
-	Unread []*v11.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
+	Unread []*v1.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
 	// access_open_since is since when everybody with a user certificate may do everything. Absent: roles apply, or the
 	// agent has no TLS, so that only users of its machine can call it.
 	AccessOpenSince *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=access_open_since,json=accessOpenSince,proto3" json:"access_open_since,omitempty"`
@@ -854,7 +864,7 @@ func (x *TreeResponse) GetGroups() []*TreeGroup {
 	return nil
 }
 
-func (x *TreeResponse) GetCutOff() *v11.CutOff {
+func (x *TreeResponse) GetCutOff() *v1.CutOff {
 	if x != nil {
 		return x.CutOff
 	}
@@ -868,7 +878,7 @@ func (x *TreeResponse) GetNoRoot() string {
 	return ""
 }
 
-func (x *TreeResponse) GetUnpublished() []*v11.PendingRef {
+func (x *TreeResponse) GetUnpublished() []*v1.PendingRef {
 	if x != nil {
 		return x.Unpublished
 	}
@@ -882,7 +892,7 @@ func (x *TreeResponse) GetUnpublishedTotal() uint64 {
 	return 0
 }
 
-func (x *TreeResponse) GetUnread() []*v11.UnreadRegistry {
+func (x *TreeResponse) GetUnread() []*v1.UnreadRegistry {
 	if x != nil {
 		return x.Unread
 	}
@@ -929,7 +939,7 @@ type TreeGroup struct {
 	// labels of the group.
 	Labels map[string]string `protobuf:"bytes,14,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// freeze is the active freeze of the group itself. Absent if there is none.
-	Freeze *v1.Freeze `protobuf:"bytes,15,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	Freeze *v11.Freeze `protobuf:"bytes,15,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// worst is the worst state of the group and all groups below it.
 	Worst string `protobuf:"bytes,20,opt,name=worst,proto3" json:"worst,omitempty"`
 	// worst_at is the group that has this state.
@@ -1077,7 +1087,7 @@ func (x *TreeGroup) GetLabels() map[string]string {
 	return nil
 }
 
-func (x *TreeGroup) GetFreeze() *v1.Freeze {
+func (x *TreeGroup) GetFreeze() *v11.Freeze {
 	if x != nil {
 		return x.Freeze
 	}
@@ -1160,9 +1170,9 @@ type TreeMember struct {
 	// or there is no estimate.
 	EtaSeconds float64 `protobuf:"fixed64,22,opt,name=eta_seconds,json=etaSeconds,proto3" json:"eta_seconds,omitempty"`
 	// disk has the spool and the raft log. Absent if not known.
-	Disk *v11.Disk `protobuf:"bytes,23,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk *v1.Disk `protobuf:"bytes,23,opt,name=disk,proto3" json:"disk,omitempty"`
 	// registry_disk has the data of an embedded registry. Absent if there is none, or if not known.
-	RegistryDisk *v11.Disk `protobuf:"bytes,24,opt,name=registry_disk,json=registryDisk,proto3" json:"registry_disk,omitempty"`
+	RegistryDisk *v1.Disk `protobuf:"bytes,24,opt,name=registry_disk,json=registryDisk,proto3" json:"registry_disk,omitempty"`
 	// certificate_expires is when the site's certificate expires. Absent if it has none, or if not known.
 	CertificateExpires *timestamppb.Timestamp `protobuf:"bytes,25,opt,name=certificate_expires,json=certificateExpires,proto3" json:"certificate_expires,omitempty"`
 	// certificate_renews means that the certificate renews itself, and that this works.
@@ -1173,7 +1183,7 @@ type TreeMember struct {
 	// existing_since is when the agent found the first of them. Absent if there are none, or if not known.
 	ExistingSince *timestamppb.Timestamp `protobuf:"bytes,37,opt,name=existing_since,json=existingSince,proto3" json:"existing_since,omitempty"`
 	// trouble describes the problem behind reason, and how to fix it. Absent if none is known.
-	Trouble *v11.Trouble `protobuf:"bytes,31,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	Trouble *v1.Trouble `protobuf:"bytes,31,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	// platforms are those that the site's registry receives of each multi-platform image. Empty means all.
 	Platforms []string `protobuf:"bytes,32,rep,name=platforms,proto3" json:"platforms,omitempty"`
 	// registry_open means that everybody who reaches the site's registry can push and delete images.
@@ -1183,9 +1193,9 @@ type TreeMember struct {
 	// faults describe settings that can't do what their author meant, each with its fix.
 	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
 	// shadow is set if the site is in shadow mode.
-	Shadow *v11.Shadow `protobuf:"bytes,34,opt,name=shadow,proto3" json:"shadow,omitempty"`
+	Shadow *v1.Shadow `protobuf:"bytes,34,opt,name=shadow,proto3" json:"shadow,omitempty"`
 	// registry_names map repositories to other names in the site's registry. The first match applies.
-	RegistryNames []*v11.RegistryName `protobuf:"bytes,35,rep,name=registry_names,json=registryNames,proto3" json:"registry_names,omitempty"`
+	RegistryNames []*v1.RegistryName `protobuf:"bytes,35,rep,name=registry_names,json=registryNames,proto3" json:"registry_names,omitempty"`
 	// since is when state began. Absent if not known.
 	Since *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=since,proto3" json:"since,omitempty"`
 	// accepted_missing is the number of tags that the registry lacks, and that the settings or the shadow mode
@@ -1325,14 +1335,14 @@ func (x *TreeMember) GetEtaSeconds() float64 {
 	return 0
 }
 
-func (x *TreeMember) GetDisk() *v11.Disk {
+func (x *TreeMember) GetDisk() *v1.Disk {
 	if x != nil {
 		return x.Disk
 	}
 	return nil
 }
 
-func (x *TreeMember) GetRegistryDisk() *v11.Disk {
+func (x *TreeMember) GetRegistryDisk() *v1.Disk {
 	if x != nil {
 		return x.RegistryDisk
 	}
@@ -1367,7 +1377,7 @@ func (x *TreeMember) GetExistingSince() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *TreeMember) GetTrouble() *v11.Trouble {
+func (x *TreeMember) GetTrouble() *v1.Trouble {
 	if x != nil {
 		return x.Trouble
 	}
@@ -1402,14 +1412,14 @@ func (x *TreeMember) GetFaults() []string {
 	return nil
 }
 
-func (x *TreeMember) GetShadow() *v11.Shadow {
+func (x *TreeMember) GetShadow() *v1.Shadow {
 	if x != nil {
 		return x.Shadow
 	}
 	return nil
 }
 
-func (x *TreeMember) GetRegistryNames() []*v11.RegistryName {
+func (x *TreeMember) GetRegistryNames() []*v1.RegistryName {
 	if x != nil {
 		return x.RegistryNames
 	}
@@ -1515,19 +1525,19 @@ type WhereResponse struct {
 	// sites are sorted so that parent groups come before their children.
 	Sites []*SiteRef `protobuf:"bytes,5,rep,name=sites,proto3" json:"sites,omitempty"`
 	// cut_off has the same meaning as in TreeResponse.
-	CutOff *v11.CutOff `protobuf:"bytes,6,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
+	CutOff *v1.CutOff `protobuf:"bytes,6,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	// no_root has the same meaning as in TreeResponse.
 	NoRoot string `protobuf:"bytes,7,opt,name=no_root,json=noRoot,proto3" json:"no_root,omitempty"`
 	// held is the digest that waits for a promotion or a rollout wave, while the agent's group shows another
 	// digest or none. Empty if nothing waits.
 	Held string `protobuf:"bytes,8,opt,name=held,proto3" json:"held,omitempty"`
 	// unpublished are pushes of the ref to registries of headquarters that are not published yet.
-	Unpublished []*v11.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
+	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
 	// notes add what the states of the sites do not show, for example that another push of the ref lost to
 	// this one.
 	Notes []string `protobuf:"bytes,21,rep,name=notes,proto3" json:"notes,omitempty"`
 	// unread has the same meaning as in TreeResponse.
-	Unread []*v11.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
+	Unread []*v1.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
 	// size of the complete image in bytes. 0 if not known.
 	Size int64 `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`
 	// purged are the digests of the images that the record purges.
@@ -1601,7 +1611,7 @@ func (x *WhereResponse) GetSites() []*SiteRef {
 	return nil
 }
 
-func (x *WhereResponse) GetCutOff() *v11.CutOff {
+func (x *WhereResponse) GetCutOff() *v1.CutOff {
 	if x != nil {
 		return x.CutOff
 	}
@@ -1622,7 +1632,7 @@ func (x *WhereResponse) GetHeld() string {
 	return ""
 }
 
-func (x *WhereResponse) GetUnpublished() []*v11.PendingRef {
+func (x *WhereResponse) GetUnpublished() []*v1.PendingRef {
 	if x != nil {
 		return x.Unpublished
 	}
@@ -1636,7 +1646,7 @@ func (x *WhereResponse) GetNotes() []string {
 	return nil
 }
 
-func (x *WhereResponse) GetUnread() []*v11.UnreadRegistry {
+func (x *WhereResponse) GetUnread() []*v1.UnreadRegistry {
 	if x != nil {
 		return x.Unread
 	}
@@ -1685,7 +1695,7 @@ type SiteRef struct {
 	Attempts uint32 `protobuf:"varint,10,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// trouble describes why the ref is not delivered, if that is known. For a delivered ref, it describes why
 	// the image can't be pulled from the site's registry.
-	Trouble *v11.Trouble `protobuf:"bytes,11,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	Trouble *v1.Trouble `protobuf:"bytes,11,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	// held is the digest that waits at this site for a promotion or a rollout wave. Empty if nothing waits.
 	Held string `protobuf:"bytes,12,opt,name=held,proto3" json:"held,omitempty"`
 	// registry_ref is the ref in the site's own registry, if the repository has another name there.
@@ -1805,7 +1815,7 @@ func (x *SiteRef) GetAttempts() uint32 {
 	return 0
 }
 
-func (x *SiteRef) GetTrouble() *v11.Trouble {
+func (x *SiteRef) GetTrouble() *v1.Trouble {
 	if x != nil {
 		return x.Trouble
 	}
@@ -2009,7 +2019,7 @@ type PendingAtSite struct {
 	// at is the status of the ref at the site, as in WhereResponse.
 	At *SiteRef `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
 	// trouble describes why the ref is not delivered. Absent if no problem is known.
-	Trouble       *v11.Trouble `protobuf:"bytes,3,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	Trouble       *v1.Trouble `protobuf:"bytes,3,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2058,7 +2068,7 @@ func (x *PendingAtSite) GetAt() *SiteRef {
 	return nil
 }
 
-func (x *PendingAtSite) GetTrouble() *v11.Trouble {
+func (x *PendingAtSite) GetTrouble() *v1.Trouble {
 	if x != nil {
 		return x.Trouble
 	}
@@ -2155,7 +2165,7 @@ type WhyResponse struct {
 	// notes for the user, for example that the route above the agent's group is not included.
 	Notes []string `protobuf:"bytes,11,rep,name=notes,proto3" json:"notes,omitempty"`
 	// unpublished has the same meaning as in WhereResponse.
-	Unpublished []*v11.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
+	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
 	// exact_cause has the same meaning as in Trouble.
 	ExactCause    string `protobuf:"bytes,21,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2269,7 +2279,7 @@ func (x *WhyResponse) GetNotes() []string {
 	return nil
 }
 
-func (x *WhyResponse) GetUnpublished() []*v11.PendingRef {
+func (x *WhyResponse) GetUnpublished() []*v1.PendingRef {
 	if x != nil {
 		return x.Unpublished
 	}
@@ -2311,9 +2321,9 @@ type WhyHop struct {
 	// since is when this state began.
 	Since *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=since,proto3" json:"since,omitempty"`
 	// trouble describes the problem that delays the ref. Absent if none is known.
-	Trouble *v11.Trouble `protobuf:"bytes,12,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	Trouble *v1.Trouble `protobuf:"bytes,12,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	// blob that the site is waiting for. Absent if there is none.
-	Blob *v11.BlobProgress `protobuf:"bytes,13,opt,name=blob,proto3" json:"blob,omitempty"`
+	Blob *v1.BlobProgress `protobuf:"bytes,13,opt,name=blob,proto3" json:"blob,omitempty"`
 	// bytes_left is how much the site still has to fetch for the ref.
 	BytesLeft int64 `protobuf:"varint,14,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`
 	// attempts is the number of failures in a row.
@@ -2454,14 +2464,14 @@ func (x *WhyHop) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *WhyHop) GetTrouble() *v11.Trouble {
+func (x *WhyHop) GetTrouble() *v1.Trouble {
 	if x != nil {
 		return x.Trouble
 	}
 	return nil
 }
 
-func (x *WhyHop) GetBlob() *v11.BlobProgress {
+func (x *WhyHop) GetBlob() *v1.BlobProgress {
 	if x != nil {
 		return x.Blob
 	}
@@ -3046,7 +3056,7 @@ type DescribeResponse struct {
 	// group is the group with its members. For a site, it is the site's group with the site as its only member.
 	Group *TreeGroup `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	// demand is what the group and the groups below it subscribe to. Absent means everything.
-	Demand *v1.Scope `protobuf:"bytes,5,opt,name=demand,proto3" json:"demand,omitempty"`
+	Demand *v11.Scope `protobuf:"bytes,5,opt,name=demand,proto3" json:"demand,omitempty"`
 	// keep is how many of the newest tags of each repository the group shows. 0 means all.
 	Keep uint32 `protobuf:"varint,6,opt,name=keep,proto3" json:"keep,omitempty"`
 	// parents are the fabric addresses of the parent group, in the order in which they are tried.
@@ -3058,15 +3068,15 @@ type DescribeResponse struct {
 	// pending are the refs that the site does not show as it should.
 	Pending *PendingResponse `protobuf:"bytes,10,opt,name=pending,proto3" json:"pending,omitempty"`
 	// record of the ref.
-	Record *v1.Record `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`
+	Record *v11.Record `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`
 	// sites are the status of the ref at each site.
 	Sites []*SiteRef `protobuf:"bytes,12,rep,name=sites,proto3" json:"sites,omitempty"`
 	// conflicts over the ref, or conflicts that a push at the site lost.
 	Conflicts []*ConflictInfo `protobuf:"bytes,13,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
 	// rollouts that change the ref, or active rollouts that include the group. Newest first.
-	Rollouts []*v1.Rollout `protobuf:"bytes,14,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	Rollouts []*v11.Rollout `protobuf:"bytes,14,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
 	// policy that applies to the ref's repository. Absent if there is none.
-	Policy *v1.Policy `protobuf:"bytes,15,opt,name=policy,proto3" json:"policy,omitempty"`
+	Policy *v11.Policy `protobuf:"bytes,15,opt,name=policy,proto3" json:"policy,omitempty"`
 	// events about the group, site or ref, oldest first. The list is bounded.
 	Events []*EventsResponse `protobuf:"bytes,16,rep,name=events,proto3" json:"events,omitempty"`
 	// notes describe what is missing in this response.
@@ -3086,11 +3096,11 @@ type DescribeResponse struct {
 	Headquarters bool `protobuf:"varint,23,opt,name=headquarters,proto3" json:"headquarters,omitempty"`
 	// shown is the record as the group of the agent that answered shows it: with one target, and without releases.
 	// Absent if the agent is older.
-	Shown *v1.Record `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
+	Shown *v11.Record `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
 	// settings are those on which all members of the group agree. Only members of the group know them.
-	Settings *v1.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *v11.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
 	// keep_rule is absent if the group shows everything, or if its keep counts tags.
-	KeepRule      *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	KeepRule      *v11.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3153,7 +3163,7 @@ func (x *DescribeResponse) GetGroup() *TreeGroup {
 	return nil
 }
 
-func (x *DescribeResponse) GetDemand() *v1.Scope {
+func (x *DescribeResponse) GetDemand() *v11.Scope {
 	if x != nil {
 		return x.Demand
 	}
@@ -3195,7 +3205,7 @@ func (x *DescribeResponse) GetPending() *PendingResponse {
 	return nil
 }
 
-func (x *DescribeResponse) GetRecord() *v1.Record {
+func (x *DescribeResponse) GetRecord() *v11.Record {
 	if x != nil {
 		return x.Record
 	}
@@ -3216,14 +3226,14 @@ func (x *DescribeResponse) GetConflicts() []*ConflictInfo {
 	return nil
 }
 
-func (x *DescribeResponse) GetRollouts() []*v1.Rollout {
+func (x *DescribeResponse) GetRollouts() []*v11.Rollout {
 	if x != nil {
 		return x.Rollouts
 	}
 	return nil
 }
 
-func (x *DescribeResponse) GetPolicy() *v1.Policy {
+func (x *DescribeResponse) GetPolicy() *v11.Policy {
 	if x != nil {
 		return x.Policy
 	}
@@ -3286,21 +3296,21 @@ func (x *DescribeResponse) GetHeadquarters() bool {
 	return false
 }
 
-func (x *DescribeResponse) GetShown() *v1.Record {
+func (x *DescribeResponse) GetShown() *v11.Record {
 	if x != nil {
 		return x.Shown
 	}
 	return nil
 }
 
-func (x *DescribeResponse) GetSettings() *v1.GroupSettings {
+func (x *DescribeResponse) GetSettings() *v11.GroupSettings {
 	if x != nil {
 		return x.Settings
 	}
 	return nil
 }
 
-func (x *DescribeResponse) GetKeepRule() *v1.KeepRule {
+func (x *DescribeResponse) GetKeepRule() *v11.KeepRule {
 	if x != nil {
 		return x.KeepRule
 	}
@@ -5529,7 +5539,7 @@ type AddMemberResponse struct {
 	// members are all members of the group.
 	Members []*MemberInfo `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	// settings are those on which all members agree.
-	Settings      *v1.GroupSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings      *v11.GroupSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5578,7 +5588,7 @@ func (x *AddMemberResponse) GetMembers() []*MemberInfo {
 	return nil
 }
 
-func (x *AddMemberResponse) GetSettings() *v1.GroupSettings {
+func (x *AddMemberResponse) GetSettings() *v11.GroupSettings {
 	if x != nil {
 		return x.Settings
 	}
@@ -6197,7 +6207,7 @@ type ViewRequest struct {
 	// site to ask. Empty means this agent.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// within limits the view to refs that are in every one of these scopes.
-	Within        []*v1.Scope `protobuf:"bytes,2,rep,name=within,proto3" json:"within,omitempty"`
+	Within        []*v11.Scope `protobuf:"bytes,2,rep,name=within,proto3" json:"within,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6239,7 +6249,7 @@ func (x *ViewRequest) GetSite() string {
 	return ""
 }
 
-func (x *ViewRequest) GetWithin() []*v1.Scope {
+func (x *ViewRequest) GetWithin() []*v11.Scope {
 	if x != nil {
 		return x.Within
 	}
@@ -6260,9 +6270,9 @@ type ViewResponse struct {
 	// view is a digest of all refs, their targets and their referrers.
 	View string `protobuf:"bytes,5,opt,name=view,proto3" json:"view,omitempty"`
 	// scope of the group. Absent at headquarters, which has everything.
-	Scope *v1.Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
+	Scope *v11.Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
 	// partial is set if the group has a partial catalog. Then view covers only the tags that the group keeps.
-	Partial       *v1.Partial `protobuf:"bytes,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial       *v11.Partial `protobuf:"bytes,7,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6332,14 +6342,14 @@ func (x *ViewResponse) GetView() string {
 	return ""
 }
 
-func (x *ViewResponse) GetScope() *v1.Scope {
+func (x *ViewResponse) GetScope() *v11.Scope {
 	if x != nil {
 		return x.Scope
 	}
 	return nil
 }
 
-func (x *ViewResponse) GetPartial() *v1.Partial {
+func (x *ViewResponse) GetPartial() *v11.Partial {
 	if x != nil {
 		return x.Partial
 	}
@@ -6360,7 +6370,7 @@ type VerifyRequest struct {
 	// list returns every ref with what the registry shows, not only the differences.
 	List bool `protobuf:"varint,5,opt,name=list,proto3" json:"list,omitempty"`
 	// within limits the check to refs that are in every one of these scopes.
-	Within        []*v1.Scope `protobuf:"bytes,6,rep,name=within,proto3" json:"within,omitempty"`
+	Within        []*v11.Scope `protobuf:"bytes,6,rep,name=within,proto3" json:"within,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6430,7 +6440,7 @@ func (x *VerifyRequest) GetList() bool {
 	return false
 }
 
-func (x *VerifyRequest) GetWithin() []*v1.Scope {
+func (x *VerifyRequest) GetWithin() []*v11.Scope {
 	if x != nil {
 		return x.Within
 	}
@@ -7212,7 +7222,7 @@ type StartRolloutRequest struct {
 	// release is the release file from which the rollout is started. Absent: none. If the last rollout of this release
 	// was started from the same file, the call returns that one and starts nothing. If plan is set, it is the release
 	// file with a plan of its own.
-	Release *v1.ReleaseFile `protobuf:"bytes,12,opt,name=release,proto3" json:"release,omitempty"`
+	Release *v11.ReleaseFile `protobuf:"bytes,12,opt,name=release,proto3" json:"release,omitempty"`
 	// again starts a rollout even if the last one was started from the same release file.
 	Again bool `protobuf:"varint,20,opt,name=again,proto3" json:"again,omitempty"`
 	// despite_rollback is why images that were rolled back are promoted although a policy refuses that. Empty: they are
@@ -7317,7 +7327,7 @@ func (x *StartRolloutRequest) GetStoredPlan() string {
 	return ""
 }
 
-func (x *StartRolloutRequest) GetRelease() *v1.ReleaseFile {
+func (x *StartRolloutRequest) GetRelease() *v11.ReleaseFile {
 	if x != nil {
 		return x.Release
 	}
@@ -7349,7 +7359,7 @@ func (x *StartRolloutRequest) GetUrgent() bool {
 type StartRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is its current status. With dry_run, it is the initial status, without an ID.
-	Rollout *v1.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	Rollout *v11.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// warnings about the plan.
 	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// preflight has the status of each site that the rollout would reach. Only with dry_run.
@@ -7397,7 +7407,7 @@ func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
-func (x *StartRolloutResponse) GetRollout() *v1.Rollout {
+func (x *StartRolloutResponse) GetRollout() *v11.Rollout {
 	if x != nil {
 		return x.Rollout
 	}
@@ -8196,7 +8206,7 @@ func (x *RolloutsRequest) GetParts() bool {
 type RolloutsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollouts are sorted newest first.
-	Rollouts []*v1.Rollout `protobuf:"bytes,1,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	Rollouts []*v11.Rollout `protobuf:"bytes,1,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
 	// sites has the status of each site, as proof of delivery. Only if the request names one rollout.
@@ -8244,7 +8254,7 @@ func (*RolloutsResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
-func (x *RolloutsResponse) GetRollouts() []*v1.Rollout {
+func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
 	if x != nil {
 		return x.Rollouts
 	}
@@ -8437,7 +8447,7 @@ func (x *SteerRolloutRequest) GetPast() string {
 type SteerRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is its current status.
-	Rollout *v1.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	Rollout *v11.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// unchanged describes why the command changed nothing. Empty if it did.
 	Unchanged     string `protobuf:"bytes,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8474,7 +8484,7 @@ func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
-func (x *SteerRolloutResponse) GetRollout() *v1.Rollout {
+func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
 	if x != nil {
 		return x.Rollout
 	}
@@ -8529,7 +8539,7 @@ func (*PoliciesRequest) Descriptor() ([]byte, []int) {
 type PoliciesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// policies in their order.
-	Policies      []*v1.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies      []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8564,7 +8574,7 @@ func (*PoliciesResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
-func (x *PoliciesResponse) GetPolicies() []*v1.Policy {
+func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
 	if x != nil {
 		return x.Policies
 	}
@@ -8575,7 +8585,7 @@ func (x *PoliciesResponse) GetPolicies() []*v1.Policy {
 type SetPoliciesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// policies in their order.
-	Policies []*v1.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// upsert replaces policies that have the same names, in place, and adds the others at the end. Without
 	// upsert, the new list replaces all policies.
 	Upsert bool `protobuf:"varint,2,opt,name=upsert,proto3" json:"upsert,omitempty"`
@@ -8616,7 +8626,7 @@ func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
-func (x *SetPoliciesRequest) GetPolicies() []*v1.Policy {
+func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
 	if x != nil {
 		return x.Policies
 	}
@@ -8641,7 +8651,7 @@ func (x *SetPoliciesRequest) GetRemove() []string {
 type SetPoliciesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// policies in their order.
-	Policies []*v1.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// warnings name the patterns that apply to no repository now.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8678,7 +8688,7 @@ func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
-func (x *SetPoliciesResponse) GetPolicies() []*v1.Policy {
+func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
 	if x != nil {
 		return x.Policies
 	}
@@ -8733,7 +8743,7 @@ func (*PlansRequest) Descriptor() ([]byte, []int) {
 type PlansResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// plans are sorted by name.
-	Plans         []*v1.StoredPlan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
+	Plans         []*v11.StoredPlan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8768,7 +8778,7 @@ func (*PlansResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
-func (x *PlansResponse) GetPlans() []*v1.StoredPlan {
+func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
 	if x != nil {
 		return x.Plans
 	}
@@ -8843,7 +8853,7 @@ func (x *SetPlanRequest) GetRemove() []string {
 type SetPlanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// plans are sorted by name.
-	Plans []*v1.StoredPlan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
+	Plans []*v11.StoredPlan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
 	// unchanged means that the plan was stored before.
 	Unchanged bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// warnings point to likely mistakes in the plan, such as groups that don't exist now.
@@ -8882,7 +8892,7 @@ func (*SetPlanResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
-func (x *SetPlanResponse) GetPlans() []*v1.StoredPlan {
+func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
 	if x != nil {
 		return x.Plans
 	}
@@ -8944,7 +8954,7 @@ func (*AccessRequest) Descriptor() ([]byte, []int) {
 type AccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// access is the table. Absent: none was applied, and everybody with a user certificate may do everything.
-	Access *v1.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
+	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// caller is the name of the user who asks, as bindings name it.
 	Caller        string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8981,7 +8991,7 @@ func (*AccessResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
-func (x *AccessResponse) GetAccess() *v1.Access {
+func (x *AccessResponse) GetAccess() *v11.Access {
 	if x != nil {
 		return x.Access
 	}
@@ -9055,7 +9065,7 @@ type SetAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// access has the new bindings, grants and allow_self_approval. Absent: the table is removed, and everything
 	// is allowed.
-	Access *v1.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
+	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// force applies the table even if the caller then can't change it again.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -9092,7 +9102,7 @@ func (*SetAccessRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
-func (x *SetAccessRequest) GetAccess() *v1.Access {
+func (x *SetAccessRequest) GetAccess() *v11.Access {
 	if x != nil {
 		return x.Access
 	}
@@ -9110,7 +9120,7 @@ func (x *SetAccessRequest) GetForce() bool {
 type SetAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// access is the table that applies now.
-	Access *v1.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
+	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// warnings name the patterns that match no group or repository now.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -9147,7 +9157,7 @@ func (*SetAccessResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
-func (x *SetAccessResponse) GetAccess() *v1.Access {
+func (x *SetAccessResponse) GetAccess() *v11.Access {
 	if x != nil {
 		return x.Access
 	}
@@ -9374,7 +9384,7 @@ type SetFreezeRequest struct {
 	// until is when the freeze ends.
 	Until *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=until,proto3" json:"until,omitempty"`
 	// exception is added to the active freeze, and nothing else changes. Headquarters sends it for a rollback.
-	Exception     *v1.FreezeException `protobuf:"bytes,10,opt,name=exception,proto3" json:"exception,omitempty"`
+	Exception     *v11.FreezeException `protobuf:"bytes,10,opt,name=exception,proto3" json:"exception,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9437,7 +9447,7 @@ func (x *SetFreezeRequest) GetUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *SetFreezeRequest) GetException() *v1.FreezeException {
+func (x *SetFreezeRequest) GetException() *v11.FreezeException {
 	if x != nil {
 		return x.Exception
 	}
@@ -9448,7 +9458,7 @@ func (x *SetFreezeRequest) GetException() *v1.FreezeException {
 type SetFreezeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// freeze of the group. Absent if there is none.
-	Freeze *v1.Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	Freeze *v11.Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// shorter lists refs that are frozen for less time than the group, shortest first.
 	Shorter []*SetFreezeResponse_Shorter `protobuf:"bytes,2,rep,name=shorter,proto3" json:"shorter,omitempty"`
 	// thawed means that a freeze was active and has ended. Agents of older versions do not set it.
@@ -9487,7 +9497,7 @@ func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
-func (x *SetFreezeResponse) GetFreeze() *v1.Freeze {
+func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
 	if x != nil {
 		return x.Freeze
 	}
@@ -9814,7 +9824,7 @@ func (x *CreateTokenRequest) GetValid() *durationpb.Duration {
 type CreateTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// token as it was stored.
-	Token *v1.JoinToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Token *v11.JoinToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// addresses are the fabric addresses of agents that the site can ask.
 	Addresses []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// authorities are the SHA-256 checksums of the public keys (SubjectPublicKeyInfo) of the trusted authorities.
@@ -9853,7 +9863,7 @@ func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
-func (x *CreateTokenResponse) GetToken() *v1.JoinToken {
+func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
 	if x != nil {
 		return x.Token
 	}
@@ -9915,7 +9925,7 @@ func (*TokensRequest) Descriptor() ([]byte, []int) {
 type TokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// tokens by group and site.
-	Tokens        []*v1.JoinToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	Tokens        []*v11.JoinToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9950,7 +9960,7 @@ func (*TokensResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
-func (x *TokensResponse) GetTokens() []*v1.JoinToken {
+func (x *TokensResponse) GetTokens() []*v11.JoinToken {
 	if x != nil {
 		return x.Tokens
 	}
@@ -10090,7 +10100,7 @@ func (*BudgetsRequest) Descriptor() ([]byte, []int) {
 type BudgetsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// budgets are in the order in which they are tried.
-	Budgets       []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	Budgets       []*v11.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10125,7 +10135,7 @@ func (*BudgetsResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
-func (x *BudgetsResponse) GetBudgets() []*v1.Budget {
+func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
 	if x != nil {
 		return x.Budgets
 	}
@@ -10136,7 +10146,7 @@ func (x *BudgetsResponse) GetBudgets() []*v1.Budget {
 type SetBudgetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// budgets replace all budgets, unless upsert is set.
-	Budgets []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	Budgets []*v11.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	// upsert replaces only the budgets with the same names, and appends the others.
 	Upsert bool `protobuf:"varint,2,opt,name=upsert,proto3" json:"upsert,omitempty"`
 	// remove names budgets to delete.
@@ -10175,7 +10185,7 @@ func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
-func (x *SetBudgetsRequest) GetBudgets() []*v1.Budget {
+func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
 	if x != nil {
 		return x.Budgets
 	}
@@ -10200,7 +10210,7 @@ func (x *SetBudgetsRequest) GetRemove() []string {
 type SetBudgetsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// budgets are in the order in which they are tried.
-	Budgets []*v1.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	Budgets []*v11.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	// warnings describe budgets that may not do what their author meant.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -10237,7 +10247,7 @@ func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
-func (x *SetBudgetsResponse) GetBudgets() []*v1.Budget {
+func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
 	if x != nil {
 		return x.Budgets
 	}
@@ -10257,7 +10267,7 @@ type OverrideRateRequest struct {
 	// group is the path of the group. Empty: the agent's own.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// override replaces the current one. The agent sets its user. Absent: the current one ends.
-	Override      *v1.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
+	Override      *v11.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10299,7 +10309,7 @@ func (x *OverrideRateRequest) GetGroup() string {
 	return ""
 }
 
-func (x *OverrideRateRequest) GetOverride() *v1.RateOverride {
+func (x *OverrideRateRequest) GetOverride() *v11.RateOverride {
 	if x != nil {
 		return x.Override
 	}
@@ -10312,7 +10322,7 @@ type OverrideRateResponse struct {
 	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// override is absent if there is none.
-	Override      *v1.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
+	Override      *v11.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10354,7 +10364,7 @@ func (x *OverrideRateResponse) GetGroup() string {
 	return ""
 }
 
-func (x *OverrideRateResponse) GetOverride() *v1.RateOverride {
+func (x *OverrideRateResponse) GetOverride() *v11.RateOverride {
 	if x != nil {
 		return x.Override
 	}
@@ -10673,7 +10683,7 @@ type LinkBudget struct {
 	// next_rate is the rate from then on.
 	NextRate int64 `protobuf:"varint,4,opt,name=next_rate,json=nextRate,proto3" json:"next_rate,omitempty"`
 	// override applies now. Absent: none does.
-	Override *v1.RateOverride `protobuf:"bytes,5,opt,name=override,proto3" json:"override,omitempty"`
+	Override *v11.RateOverride `protobuf:"bytes,5,opt,name=override,proto3" json:"override,omitempty"`
 	// urgent_exceeds means that the rate does not apply to urgent content.
 	UrgentExceeds bool `protobuf:"varint,6,opt,name=urgent_exceeds,json=urgentExceeds,proto3" json:"urgent_exceeds,omitempty"`
 	// configured is the carrier's limits.download or limits.upload, in bits per second. 0: none.
@@ -10740,7 +10750,7 @@ func (x *LinkBudget) GetNextRate() int64 {
 	return 0
 }
 
-func (x *LinkBudget) GetOverride() *v1.RateOverride {
+func (x *LinkBudget) GetOverride() *v11.RateOverride {
 	if x != nil {
 		return x.Override
 	}
@@ -11062,7 +11072,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x10ReceiptsResponse\x12<\n" +
 	"\breceipts\x18\x01 \x03(\v2 .fanout.admin.v1.DeliveryReceiptR\breceipts\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +
-	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"\xfd\x01\n" +
+	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"\xb0\x02\n" +
 	"\x0fDeliveryReceipt\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\tR\x05epoch\x12\x1a\n" +
@@ -11073,7 +11083,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05shown\x18\a \x01(\tR\x05shown\x12%\n" +
 	"\x0ebytes_received\x18\b \x01(\x03R\rbytesReceived\x12\x1f\n" +
 	"\vbytes_saved\x18\t \x01(\x03R\n" +
-	"bytesSaved\"\x90\x02\n" +
+	"bytesSaved\x121\n" +
+	"\arefusal\x18\n" +
+	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\x90\x02\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -12121,301 +12133,302 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*VersionChange_Now)(nil),         // 137: fanout.admin.v1.VersionChange.Now
 	nil,                               // 138: fanout.admin.v1.RolloutsResponse.SharedEntry
 	(*SetFreezeResponse_Shorter)(nil), // 139: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*durationpb.Duration)(nil),       // 140: google.protobuf.Duration
-	(*v1.Descriptor)(nil),             // 141: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 142: google.protobuf.Timestamp
-	(*v11.CutOff)(nil),                // 143: fanout.tree.v1.CutOff
-	(*v11.PendingRef)(nil),            // 144: fanout.tree.v1.PendingRef
-	(*v11.UnreadRegistry)(nil),        // 145: fanout.tree.v1.UnreadRegistry
-	(*v1.Freeze)(nil),                 // 146: fanout.catalog.v1.Freeze
-	(*v11.Disk)(nil),                  // 147: fanout.tree.v1.Disk
-	(*v11.Trouble)(nil),               // 148: fanout.tree.v1.Trouble
-	(*v11.Shadow)(nil),                // 149: fanout.tree.v1.Shadow
-	(*v11.RegistryName)(nil),          // 150: fanout.tree.v1.RegistryName
-	(*v11.BlobProgress)(nil),          // 151: fanout.tree.v1.BlobProgress
-	(*v1.Scope)(nil),                  // 152: fanout.catalog.v1.Scope
-	(*v1.Record)(nil),                 // 153: fanout.catalog.v1.Record
-	(*v1.Rollout)(nil),                // 154: fanout.catalog.v1.Rollout
-	(*v1.Policy)(nil),                 // 155: fanout.catalog.v1.Policy
-	(*v1.GroupSettings)(nil),          // 156: fanout.catalog.v1.GroupSettings
-	(*v1.KeepRule)(nil),               // 157: fanout.catalog.v1.KeepRule
-	(*v1.Partial)(nil),                // 158: fanout.catalog.v1.Partial
-	(*v1.ReleaseFile)(nil),            // 159: fanout.catalog.v1.ReleaseFile
-	(*v1.StoredPlan)(nil),             // 160: fanout.catalog.v1.StoredPlan
-	(*v1.Access)(nil),                 // 161: fanout.catalog.v1.Access
-	(*v1.FreezeException)(nil),        // 162: fanout.catalog.v1.FreezeException
-	(*v1.JoinToken)(nil),              // 163: fanout.catalog.v1.JoinToken
-	(*v1.Budget)(nil),                 // 164: fanout.catalog.v1.Budget
-	(*v1.RateOverride)(nil),           // 165: fanout.catalog.v1.RateOverride
+	(*v1.Trouble)(nil),                // 140: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 141: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 142: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 143: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 144: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 145: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 146: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 147: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 148: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 149: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 150: fanout.tree.v1.RegistryName
+	(*v1.BlobProgress)(nil),           // 151: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 152: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 153: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 154: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 155: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 156: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 157: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 158: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 159: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 160: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 161: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 162: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 163: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 164: fanout.catalog.v1.Budget
+	(*v11.RateOverride)(nil),          // 165: fanout.catalog.v1.RateOverride
 	(v12.Priority)(0),                 // 166: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	140, // 1: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
-	13,  // 2: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	141, // 3: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	141, // 4: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	142, // 5: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	142, // 6: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
-	9,   // 7: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	143, // 8: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	144, // 9: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	145, // 10: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	142, // 11: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
-	10,  // 12: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	142, // 13: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	135, // 14: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	146, // 15: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	142, // 16: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	142, // 17: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	147, // 18: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	147, // 19: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	142, // 20: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	142, // 21: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	148, // 22: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	142, // 23: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	149, // 24: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	150, // 25: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	142, // 26: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	142, // 27: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 28: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	143, // 29: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	144, // 30: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	145, // 31: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	142, // 32: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	142, // 33: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	148, // 34: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	142, // 35: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	16,  // 36: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	13,  // 37: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	148, // 38: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	142, // 39: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	19,  // 40: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	144, // 41: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	142, // 42: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	142, // 43: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	148, // 44: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	151, // 45: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	142, // 46: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	142, // 47: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	20,  // 48: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	142, // 49: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	142, // 50: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 51: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	24,  // 52: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	142, // 53: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	142, // 54: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	9,   // 55: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	152, // 56: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 57: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	15,  // 58: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	153, // 59: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	13,  // 60: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	44,  // 61: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	154, // 62: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	155, // 63: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	30,  // 64: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	33,  // 65: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	23,  // 66: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	153, // 67: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	156, // 68: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	157, // 69: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	142, // 70: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	142, // 71: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	142, // 72: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	142, // 73: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	33,  // 74: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	142, // 75: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	142, // 76: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	142, // 77: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	37,  // 78: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	86,  // 79: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	44,  // 80: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	45,  // 81: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	45,  // 82: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	142, // 83: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	45,  // 84: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	142, // 85: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	51,  // 86: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	50,  // 87: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	142, // 88: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	33,  // 89: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	33,  // 90: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	156, // 91: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	152, // 92: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	152, // 93: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	158, // 94: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	152, // 95: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	74,  // 96: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	75,  // 97: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	76,  // 98: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	77,  // 99: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	80,  // 100: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	136, // 101: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	159, // 102: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	154, // 103: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	87,  // 104: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	85,  // 105: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	86,  // 106: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	83,  // 107: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	142, // 108: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	84,  // 109: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	137, // 110: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	142, // 111: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	80,  // 112: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	89,  // 113: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	80,  // 114: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	154, // 115: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	142, // 116: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	93,  // 117: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	138, // 118: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	13,  // 119: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	154, // 120: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	155, // 121: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	155, // 122: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	155, // 123: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	160, // 124: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	160, // 125: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	161, // 126: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	161, // 127: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	161, // 128: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	142, // 129: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	142, // 130: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	142, // 131: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	162, // 132: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	146, // 133: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	139, // 134: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	140, // 135: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	163, // 136: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	163, // 137: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	164, // 138: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	164, // 139: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	164, // 140: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	165, // 141: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	165, // 142: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	142, // 143: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	131, // 144: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	24,  // 145: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	132, // 146: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	132, // 147: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	133, // 148: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	134, // 149: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	142, // 150: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	165, // 151: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	166, // 152: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	142, // 153: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	142, // 154: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	84,  // 155: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	142, // 156: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 157: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	7,   // 158: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	11,  // 159: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	14,  // 160: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	17,  // 161: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	21,  // 162: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	129, // 163: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	123, // 164: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	125, // 165: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	127, // 166: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	25,  // 167: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	27,  // 168: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	29,  // 169: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	31,  // 170: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	34,  // 171: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	36,  // 172: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	38,  // 173: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	40,  // 174: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	42,  // 175: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	46,  // 176: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	48,  // 177: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	52,  // 178: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	54,  // 179: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	56,  // 180: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	58,  // 181: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	62,  // 182: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	60,  // 183: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	64,  // 184: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	66,  // 185: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	68,  // 186: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	81,  // 187: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	91,  // 188: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	94,  // 189: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	96,  // 190: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	98,  // 191: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	100, // 192: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	102, // 193: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	104, // 194: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	107, // 195: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	109, // 196: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	113, // 197: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	115, // 198: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	117, // 199: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	119, // 200: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	121, // 201: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	111, // 202: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	70,  // 203: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	72,  // 204: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	78,  // 205: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	88,  // 206: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	2,   // 207: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 208: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	6,   // 209: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	8,   // 210: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	12,  // 211: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	15,  // 212: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	18,  // 213: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	22,  // 214: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	130, // 215: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	124, // 216: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	126, // 217: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	128, // 218: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	26,  // 219: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	28,  // 220: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	30,  // 221: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	32,  // 222: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	35,  // 223: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	37,  // 224: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	39,  // 225: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	41,  // 226: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	43,  // 227: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	47,  // 228: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	49,  // 229: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	53,  // 230: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	55,  // 231: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	57,  // 232: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	59,  // 233: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	63,  // 234: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	61,  // 235: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	65,  // 236: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	67,  // 237: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	69,  // 238: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	82,  // 239: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	92,  // 240: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	95,  // 241: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	97,  // 242: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	99,  // 243: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	101, // 244: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	103, // 245: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	105, // 246: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	108, // 247: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	110, // 248: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	114, // 249: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	116, // 250: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	118, // 251: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	120, // 252: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	122, // 253: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	112, // 254: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	71,  // 255: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	73,  // 256: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	79,  // 257: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	90,  // 258: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	3,   // 259: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 260: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	209, // [209:261] is the sub-list for method output_type
-	157, // [157:209] is the sub-list for method input_type
-	157, // [157:157] is the sub-list for extension type_name
-	157, // [157:157] is the sub-list for extension extendee
-	0,   // [0:157] is the sub-list for field type_name
+	140, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	141, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	13,  // 3: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
+	142, // 4: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	142, // 5: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	143, // 6: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	143, // 7: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 8: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
+	144, // 9: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	145, // 10: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	146, // 11: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	143, // 12: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	10,  // 13: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
+	143, // 14: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	135, // 15: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	147, // 16: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	143, // 17: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	143, // 18: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	148, // 19: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	148, // 20: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	143, // 21: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	143, // 22: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	140, // 23: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	143, // 24: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	149, // 25: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	150, // 26: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	143, // 27: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	143, // 28: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 29: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	144, // 30: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	145, // 31: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	146, // 32: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	143, // 33: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	143, // 34: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	140, // 35: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	143, // 36: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	16,  // 37: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	13,  // 38: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	140, // 39: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	143, // 40: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	19,  // 41: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	145, // 42: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	143, // 43: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	143, // 44: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	140, // 45: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	151, // 46: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	143, // 47: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	143, // 48: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	20,  // 49: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	143, // 50: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	143, // 51: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 52: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	24,  // 53: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	143, // 54: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	143, // 55: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	9,   // 56: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	152, // 57: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 58: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	15,  // 59: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	153, // 60: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	13,  // 61: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	44,  // 62: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	154, // 63: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	155, // 64: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	30,  // 65: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	33,  // 66: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	23,  // 67: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	153, // 68: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	156, // 69: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	157, // 70: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	143, // 71: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	143, // 72: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	143, // 73: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	143, // 74: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	33,  // 75: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	143, // 76: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	143, // 77: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	143, // 78: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	37,  // 79: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	86,  // 80: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	44,  // 81: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	45,  // 82: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	45,  // 83: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	143, // 84: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	45,  // 85: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	143, // 86: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	51,  // 87: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	50,  // 88: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	143, // 89: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	33,  // 90: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	33,  // 91: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	156, // 92: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	152, // 93: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	152, // 94: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	158, // 95: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	152, // 96: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	74,  // 97: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	75,  // 98: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	76,  // 99: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	77,  // 100: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	80,  // 101: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	136, // 102: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	159, // 103: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	154, // 104: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 105: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	85,  // 106: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	86,  // 107: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	83,  // 108: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	143, // 109: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	84,  // 110: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	137, // 111: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	143, // 112: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	80,  // 113: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	89,  // 114: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	80,  // 115: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	154, // 116: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	143, // 117: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	93,  // 118: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	138, // 119: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	13,  // 120: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	154, // 121: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	155, // 122: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	155, // 123: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	155, // 124: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	160, // 125: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	160, // 126: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	161, // 127: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	161, // 128: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	161, // 129: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	143, // 130: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	143, // 131: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	143, // 132: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	162, // 133: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	147, // 134: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	139, // 135: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	141, // 136: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	163, // 137: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	163, // 138: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	164, // 139: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	164, // 140: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	164, // 141: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	165, // 142: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	165, // 143: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	143, // 144: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	131, // 145: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	24,  // 146: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	132, // 147: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	132, // 148: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	133, // 149: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	134, // 150: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	143, // 151: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	165, // 152: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	166, // 153: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	143, // 154: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	143, // 155: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	84,  // 156: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	143, // 157: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 158: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 159: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 160: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 161: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 162: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 163: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	129, // 164: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	123, // 165: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	125, // 166: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	127, // 167: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	25,  // 168: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 169: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 170: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 171: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 172: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 173: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 174: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	40,  // 175: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	42,  // 176: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	46,  // 177: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	48,  // 178: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	52,  // 179: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	54,  // 180: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	56,  // 181: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	58,  // 182: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	62,  // 183: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	60,  // 184: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	64,  // 185: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	66,  // 186: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	68,  // 187: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	81,  // 188: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	91,  // 189: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	94,  // 190: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	96,  // 191: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	98,  // 192: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	100, // 193: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	102, // 194: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	104, // 195: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	107, // 196: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	109, // 197: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	113, // 198: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	115, // 199: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	117, // 200: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	119, // 201: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	121, // 202: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	111, // 203: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	70,  // 204: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	72,  // 205: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	78,  // 206: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	88,  // 207: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	2,   // 208: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 209: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 210: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 211: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 212: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 213: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 214: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 215: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	130, // 216: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	124, // 217: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	126, // 218: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	128, // 219: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	26,  // 220: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 221: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 222: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 223: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 224: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 225: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 226: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	41,  // 227: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	43,  // 228: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	47,  // 229: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	49,  // 230: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	53,  // 231: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	55,  // 232: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	57,  // 233: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	59,  // 234: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	63,  // 235: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	61,  // 236: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	65,  // 237: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	67,  // 238: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	69,  // 239: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	82,  // 240: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	92,  // 241: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	95,  // 242: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	97,  // 243: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	99,  // 244: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	101, // 245: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	103, // 246: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	105, // 247: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	108, // 248: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	110, // 249: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	114, // 250: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	116, // 251: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	118, // 252: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	120, // 253: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	122, // 254: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	112, // 255: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	71,  // 256: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	73,  // 257: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	79,  // 258: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	90,  // 259: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	3,   // 260: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 261: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	210, // [210:262] is the sub-list for method output_type
+	158, // [158:210] is the sub-list for method input_type
+	158, // [158:158] is the sub-list for extension type_name
+	158, // [158:158] is the sub-list for extension extendee
+	0,   // [0:158] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

@@ -1,0 +1,69 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// attestationLayer marks the entries of an index that describe a build. Clients don't pull them with the image.
+const attestationLayer = "application/vnd.in-toto+json"
+
+// CheckPull asks whether a client gets an image by a tag or by its digest, with all platforms of this site. A refusal
+// is registry.ErrPullRule. It does not ask for signatures, which no rule refuses.
+func (r *Registry) CheckPull(ctx context.Context, repo, reference, digest string) error {
+	if r.ServesAll {
+		return nil
+	}
+	if err := r.Client.CheckPull(ctx, repo, reference); err != nil {
+		return err
+	}
+	return r.CheckPlatforms(ctx, repo, digest)
+}
+
+// CheckPlatforms is CheckPull without the image's own manifest. It leaves missing or invalid manifests to others.
+func (r *Registry) CheckPlatforms(ctx context.Context, repo, digest string) error {
+	if r.ServesAll {
+		return nil
+	}
+	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }
+	err := r.Platforms.Walk(ctx, r.reader(repo), &registry.Descriptor{Digest: digest},
+		func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+			if m.Digest == digest || slices.ContainsFunc(p.Blobs, isAttestation) {
+				return nil
+			}
+			return unlessMissing(r.Client.CheckPull(ctx, repo, m.Digest))
+		})
+	if errors.Is(err, registry.ErrPullRule) || isTemporary(err) {
+		return err
+	}
+	return nil
+}
+
+// LookWhole is Look that also asks for the platforms if the tag shows want. There is no refusal of another image.
+func (r *Registry) LookWhole(ctx context.Context, ref catalog.Ref, want string) (digest string, refusal, err error) {
+	digest, refusal, err = r.Look(ctx, ref)
+	switch {
+	case err != nil || digest == "" || digest != want:
+		return digest, nil, err
+	case refusal != nil:
+		return digest, refusal, nil
+	}
+	if err = r.CheckPlatforms(ctx, ref.Repository, digest); errors.Is(err, registry.ErrPullRule) {
+		return digest, err, nil
+	}
+	return digest, nil, err
+}
+
+// HandleRefusal asks for a scan of a refused image if it lacks one, and describes the refusal.
+func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError {
+	scanning, err := r.EnsureScan(ctx, ref.Repository, digest)
+	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
+		r.Logger.Debug("Harbor does not scan a refused image", "ref", ref.String(), "digest", digest, "error", err)
+	}
+	return &causes.RefusedError{Ref: ref, Waits: scanning, Err: refusal}
+}

@@ -1,0 +1,287 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	forbids  = "forbids pulling"
+	oneWave  = `{name: all, groups: ["**"]}`
+	liveRef  = "prod/web:live"
+	otherRef = "prod/api:live"
+)
+
+// withPullRules starts headquarters and a province with a Harbor, and more sites.
+func withPullRules(t *testing.T, more ...spec) (hq, gd *site, all map[string]*site) {
+	hq, gd, all = withHarborBelow(t, "holds: {staged: private}\n", more...)
+	gd.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
+	return hq, gd, all
+}
+
+// refuses makes a site's Harbor refuse pulls of these digests, and of no others.
+func (s *site) refuses(digests ...string) {
+	s.faulty.SetProject("prod", harbortest.Project{Vulnerable: digests, Metadata: map[string]string{"prevent_vul": "true"}})
+}
+
+// doctorSays waits until one of doctor's checks has a name, a state and some words.
+func (s *site) doctorSays(name, state string, words ...string) {
+	s.t.Helper()
+	eventually(s.t, "doctor checks "+name, func() error {
+		answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
+		must(s.t, err)
+		r, err := answers.Recv()
+		must(s.t, err)
+		for _, c := range r.GetChecks() {
+			if c.GetName() == name && c.GetState() == state {
+				return says(c.String(), words...)
+			}
+		}
+		return fmt.Errorf("its checks are %v", r)
+	})
+}
+
+// differences returns what verify finds at a site, and what it says about the repair.
+func (s *site) differences(req *adminv1.VerifyRequest) (found []string) {
+	s.t.Helper()
+	stream, err := s.admin.Verify(s.t.Context(), req)
+	for m := (&adminv1.VerifyResponse{}); err == nil; m, err = stream.Recv() {
+		if d := m.GetDifference(); d != nil {
+			found = append(found, d.String())
+		}
+	}
+	if !errors.Is(err, io.EOF) {
+		s.t.Fatal(err)
+	}
+	return found
+}
+
+// names waits until a rollout gives a reason for a group.
+func (p promotion) names(words ...string) {
+	p.hq.t.Helper()
+	p.until("the rollout says why it waits", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words...) })
+}
+
+// stays checks that a tag shows a digest after a long time.
+func (s *site) stays(ref, digest string) {
+	s.t.Helper()
+	time.Sleep(3 * time.Minute)
+	if got := s.faulty.Tags()[ref]; got != digest {
+		s.t.Fatalf("%s shows %q, want %q", ref, got, digest)
+	}
+}
+
+// TestRefusal_Push: each command names the refusal of an image, or of one of its platforms, also after a restart. The city
+// gets the image, and the refusal clears by itself.
+func TestRefusal_Push(t *testing.T) {
+	for _, part := range []string{"image", "platform"} {
+		t.Run(part, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
+				img := image(1<<10, 1)
+				gd.refuses(hq.pushByDigest("prod/web", img))
+				digest := img.Manifest.Digest
+				if part == "image" {
+					hq.push(liveRef, img)
+				} else {
+					digest = hq.pushIndex("prod/web", "live", img.Manifest)
+				}
+				hq.where(liveRef, "sz-a", inState("delivered"))
+				if got := all["sz-a"].digestOf(liveRef); got != digest {
+					t.Errorf("the city shows %s, want %s", got, digest)
+				}
+				hq.where(liveRef, "gd-a", inState("failed", "2 vulnerabilities"))
+				hq.treeSays("gd-a", "degraded", forbids, "2 vulnerabilities")
+				hq.whySays(liveRef, "gd-a", forbids, "scan, sign or fix")
+				gd.doctorSays("pulls", "fail", liveRef, forbids)
+				hq.doctorSays("pulls at gd-a", "warn", forbids)
+				must(t, says(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
+
+				gd.kill()
+				remove := gd.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodHead, "/manifests/live"), Hang: true})
+				gd.start()
+				time.Sleep(10 * time.Second)
+				hq.where(liveRef, "gd-a", func(w view.Site) error {
+					if w.State == "delivered" {
+						t.Errorf("after a restart: %+v", w)
+					}
+					return nil
+				})
+				remove()
+				gd.refuses()
+				hq.where(liveRef, "gd-a", inState("delivered"))
+				hq.treeSays("gd-a", "synced")
+				if n := gd.faulty.Pulls(); n > 0 {
+					t.Errorf("the checks count as %d pulls", n)
+				}
+			})
+		})
+	}
+}
+
+// TestRefusal_Later: the first answer of each command names an image that is refused after its delivery.
+func TestRefusal_Later(t *testing.T) {
+	for name, find := range map[string]func(hq *site){
+		"where": func(hq *site) {
+			doc, err := ask[view.Where](hq, "where?ref="+liveRef)
+			must(hq.t, errors.Join(err, says(fmt.Sprintf("%+v", doc.Sites), "failed", forbids)))
+		},
+		"why": func(hq *site) { hq.whySays(liveRef, "gd-a", "is not at gd-a", forbids) },
+		"verify": func(hq *site) {
+			found := fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
+			if must(hq.t, says(found, forbids)); strings.Contains(found, "remove the file") {
+				hq.t.Errorf("the refusal counts as damage: %s", found)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				hq, gd, _ := withPullRules(t)
+				digest := hq.push(liveRef, image(1<<10, 1))
+				hq.quiet(liveRef, digest)
+				time.Sleep(6 * time.Minute) // the sweeps no longer ask for a new tag
+				gd.refuses(digest)
+				find(hq)
+				hq.treeSays("gd-a", "degraded", forbids)
+			})
+		})
+	}
+}
+
+// TestRefusal_Rollout: no tag of a set moves while one image is refused, neither forward nor back.
+func TestRefusal_Rollout(t *testing.T) { outside(t, testRefusalRollout) }
+
+func testRefusalRollout(t *testing.T) {
+	hq, gd, _ := withPullRules(t)
+	web, api := hq.push(liveRef, image(1<<10, 1)), hq.push(otherRef, image(1<<10, 2))
+	hq.quiet(liveRef, web)
+	hq.quiet(otherRef, api)
+	hq.stage()
+	platform := image(1<<10, 3)
+	gd.refuses(hq.pushByDigest("prod/web", platform))
+	nextWeb, nextAPI := hq.pushIndex("prod/web", "live", platform.Manifest), hq.push(otherRef, image(1<<10, 4))
+	hq.where(liveRef, "gd-a", inState("held"))
+	hq.where(otherRef, "gd-a", inState("held"))
+	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{liveRef, otherRef}})
+	must(t, err)
+	p := promotion{hq, started.GetRollout().GetId()}
+	p.names(forbids, liveRef, "2 vulnerabilities")
+	gd.faulty.Requests()
+	gd.stays(liveRef, web)
+	gd.stays(otherRef, api)
+	for _, r := range gd.faulty.Requests() {
+		if r.Method == http.MethodPut && strings.HasPrefix(r.Path, "/v2/prod/") && strings.Contains(r.Path, "/manifests/") {
+			t.Fatalf("%s is put again, which would restart its scan", r.Path)
+		}
+	}
+	hq.where(liveRef, "gd-a", inState("waiting", forbids))
+	p.in("running", 0)
+	gd.refuses(web)
+	p.in("succeeded", 1)
+	gd.shows(otherRef, nextAPI)
+
+	p.steer("rollback")
+	p.names(forbids)
+	gd.stays(liveRef, nextWeb)
+	gd.stays(otherRef, nextAPI)
+	gd.refuses()
+	p.in("rolled-back", 1)
+	gd.shows(liveRef, web)
+}
+
+// TestRefusal_Replaced: an image that is refused does not keep a rollout from replacing it.
+func TestRefusal_Replaced(t *testing.T) { outside(t, testRefusalReplaced) }
+
+func testRefusalReplaced(t *testing.T) {
+	hq, gd, _ := withPullRules(t)
+	old := image(1<<10, 1)
+	gd.refuses(old.Manifest.Digest)
+	hq.push(liveRef, old)
+	hq.where(liveRef, "gd-a", inState("failed"))
+	hq.stage()
+	next := hq.push(liveRef, image(1<<10, 2))
+	time.Sleep(time.Minute)
+	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{liveRef}, PlanName: "plan.yaml",
+		Plan: []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: plan}, spec: {waves: [{name: first, groups: [hq]},
+  {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
+	must(t, err)
+	p := promotion{hq, started.GetRollout().GetId()}
+	p.in("awaiting-approval", 1)
+	time.Sleep(time.Minute)
+	hq.where(liveRef, "gd-a", inState("held", forbids))
+	p.steer("approve")
+	p.in("succeeded", 2)
+	gd.shows(liveRef, next)
+}
+
+// TestRefusal_AfterTheMove: a site whose registry refuses only the tag has failed.
+func TestRefusal_AfterTheMove(t *testing.T) { outside(t, testRefusalAfterTheMove) }
+
+func testRefusalAfterTheMove(t *testing.T) {
+	hq, gd, _ := withPullRules(t)
+	hq.stage()
+	digest := hq.push(liveRef, image(1<<10, 1))
+	gd.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, Code: "PROJECTPOLICYVIOLATION",
+		Message: "The image is not signed by cosign.", Match: func(r *http.Request) bool {
+			return strings.HasSuffix(r.URL.Path, "/manifests/live") && gd.faulty.Tag("prod/web", "live") == digest
+		}})
+	hq.promote(liveRef+"@"+digest, "", oneWave).group("hq/gd", "failed", "not signed by cosign")
+}
+
+// TestRefusal_Scan: the agent asks once for a scan that is missing, and the ref waits while that runs.
+func TestRefusal_Scan(t *testing.T) { outside(t, testRefusalScan) }
+
+func testRefusalScan(t *testing.T) {
+	hq, gd, _ := withPullRules(t)
+	img := image(1<<10, 1)
+	gd.refuses(img.Manifest.Digest)
+	var scans atomic.Int32
+	gd.faulty.AddFault(harbortest.Fault{Status: http.StatusAccepted, Match: func(r *http.Request) bool {
+		return strings.HasSuffix(r.URL.Path, "/artifacts/"+img.Manifest.Digest+"/scan") && scans.Add(1) > 0
+	}})
+	gd.faulty.AddFault(harbortest.Fault{Status: http.StatusOK, ContentType: "application/json",
+		Body: `{"scan_overview": {"report": {"scan_status": "Running"}}}`, Match: func(r *http.Request) bool {
+			return r.URL.Query().Has("with_scan_overview") && scans.Load() > 0
+		}})
+	hq.push(liveRef, img)
+	gd.stays(liveRef, img.Manifest.Digest)
+	hq.where(liveRef, "gd-a", inState("waiting", forbids))
+	if n := scans.Load(); n != 1 {
+		t.Errorf("the agent asked for %d scans", n)
+	}
+	gd.refuses()
+	hq.where(liveRef, "gd-a", inState("delivered"))
+}
+
+// TestRefusal_Headquarters: a push that Harbor blocks waits, and is published when Harbor serves it.
+func TestRefusal_Headquarters(t *testing.T) { outside(t, testRefusalHeadquarters) }
+
+func testRefusalHeadquarters(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd-a", group: "hq/gd"})
+	hq, img := all["hq-a"], image(1<<10, 1)
+	hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
+	hq.refuses(img.Manifest.Digest)
+	hq.push(liveRef, img)
+	time.Sleep(20 * time.Minute)
+	hq.treeSays("hq-a", "syncing", "is not published", forbids)
+	hq.doctorSays("pushes", "warn", liveRef, "scan, sign or fix")
+	must(t, all["gd-a"].gone(liveRef))
+	if n := hq.warnings("Failed"); n > 0 {
+		t.Errorf("there are %d warnings of failures", n)
+	}
+	hq.refuses()
+	all["gd-a"].shows(liveRef, img.Manifest.Digest)
+	hq.treeSays("hq-a", "synced")
+}
