@@ -64,7 +64,7 @@ func unique(what string) string {
 }
 
 // harborPair starts the fabric. The agents use robot accounts with the minimum permissions.
-func harborPair(t testing.TB, headquarters string) *pair {
+func harborPair(t testing.TB, headquarters string, province ...string) *pair {
 	t.Helper()
 	a, b := realHarbors(t)
 	p := &pair{a: a, b: b, project: unique("app")}
@@ -78,7 +78,7 @@ func harborPair(t testing.TB, headquarters string) *pair {
 	p.up = newUplink(t, b.addr)
 	sites := start(t,
 		spec{name: "hq-a", group: "hq", counted: true, extra: a.agent(a.addr, headquarters)},
-		spec{name: "gd-a", group: "hq/gd", extra: b.agent(p.up.addr, "sweep: {interval: 1h}\n")},
+		spec{name: "gd-a", group: "hq/gd", extra: b.agent(p.up.addr, "sweep: {interval: 1h}\n"+strings.Join(province, ""))},
 	)
 	p.hq, p.gd = sites["hq-a"], sites["gd-a"]
 	return p
