@@ -203,7 +203,13 @@ func (s *sim) checkSpool(r *rand.Rand) {
 
 // converge waits until all registries show the last values, and headquarters reports that.
 func (s *sim) converge() {
-	s.until("all registries are as they should be", s.equal)
+	s.until("all registries are as they should be", func() error {
+		err := s.equal()
+		if err != nil {
+			_ = s.synced() // for the approvals that it gives
+		}
+		return err
+	})
 	s.until("all sites are synced", s.synced)
 	s.must(s.equal())
 	s.checkLinks()
@@ -235,6 +241,7 @@ func (s *sim) equal() error {
 // synced returns an error unless headquarters reports all sites as synced.
 func (s *sim) synced() error { return s.reportedSynced(s.sites...) }
 
+// reportedSynced is synced for some sites. As an operator would, it allows the subscriptions that wait for approval.
 func (s *sim) reportedSynced(sites ...*site) error {
 	trees, err := ask(s.hq(), all((*process).Tree), &adminv1.TreeRequest{})
 	if err != nil {
@@ -246,10 +253,12 @@ func (s *sim) reportedSynced(sites ...*site) error {
 			members[m.GetSite()] = m
 		}
 	}
-	for _, t := range sites {
+	for _, t := range s.sites {
 		if members[t.name].GetTrouble().GetExactCause() == "subscription-waits" { // the change of keep is intended
 			_, _ = ask(t.group, (*process).AllowDeletions, &adminv1.AllowDeletionsRequest{All: true}) // else it is tried again
 		}
+	}
+	for _, t := range sites {
 		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" {
 			return fmt.Errorf("%s is %q: %s", t.name, m.GetState(), m.GetReason())
 		}
