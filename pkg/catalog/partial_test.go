@@ -351,13 +351,13 @@ func TestShed_NotAfterAChange(t *testing.T) {
 // all members drop them.
 func TestShed_LongVersions(t *testing.T) {
 	hq, f := filled(1, 1), newFollower(t, "hq/a", "**")
-	pushAll(hq, 1, "2.1.0.345")
+	pushAll(hq, 1, "2.1.0.345", "2.2")
 	f.partial = &catalogv1.Partial{Group: f.path, Tags: &catalogv1.TagFilter{Include: []string{">=2"}}}
 	f.catchUp(hq)
-	if snap := f.Snapshot(); snap.Len() != 1 || snap.Needless("db/r0", snap.Position().Revision) != nil {
+	if snap := f.Snapshot(); snap.Len() != 2 || snap.Needless("db/r0", snap.Position().Revision) != nil {
 		t.Fatalf("it has %d records, or would shed some", snap.Len())
 	}
-	if f.shed(func() bool { return true }); f.Snapshot().Len() != 0 {
+	if f.shed(func() bool { return true }); f.Snapshot().Len() != 1 {
 		t.Error("the record stays, unlike at an older member")
 	}
 }
