@@ -187,6 +187,8 @@ func testRefusalRollout(t *testing.T) {
 		}
 	}
 	hq.where(liveRef, "gd-a", inState("waiting", forbids))
+	hq.treeSays("gd-a", "syncing", forbids)
+	must(t, says(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
 	p.in("running", 0)
 	gd.refuses(web)
 	p.in("succeeded", 1)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -189,6 +190,8 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 				f.diffs, f.held = nil, true
 			case states.Of(p) == states.Accepted:
 				f.diffs[0].Accepted = true
+				f.diffs[0].Reason += "; " + p.GetTrouble().GetSummary()
+			case causes.IsPullRule(p.GetTrouble()):
 				f.diffs[0].Reason += "; " + p.GetTrouble().GetSummary()
 			}
 		}

@@ -41,7 +41,7 @@ func (d *Doctor) checkPulls() []Check {
 	return []Check{c}
 }
 
-// checkPullsBelow names the sites below this group that are degraded by a refusal. Only a root knows them.
+// checkPullsBelow names the sites below this group that report a refusal. Only a root knows them.
 func (d *Doctor) checkPullsBelow() (out []Check) {
 	for _, h := range d.Node.Health().Sites {
 		if t := h.GetTrouble(); h.GetGroup() != d.Config.Group && causes.IsPullRule(t) {

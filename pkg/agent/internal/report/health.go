@@ -362,6 +362,9 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 		h.State, h.Reason = string(states.SiteUnknown), "the agent has just started, and reads the log of its group"
 	case pending.todo > 0:
 		h.State, h.Reason = string(states.Syncing), fmt.Sprintf("refs to deliver: %d", pending.todo)
+		if _, p, ok := pending.forbidden.Min(); ok {
+			h.Reason, h.Trouble = h.GetReason()+"; "+causes.Reason(p), p.GetTrouble()
+		}
 	case pending.publishing.Len() > 0:
 		id, p, _ := pending.publishing.Min()
 		h.State, h.Reason = string(states.Syncing), publish.DescribeUnpublished(id, p, pending.publishing.Len())

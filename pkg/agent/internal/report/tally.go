@@ -14,7 +14,7 @@ import (
 type Tally struct {
 	bytesLeft, unpublished, acceptedMissing, acceptedChanged, todo int64
 
-	failed, refused, publishing, drifted selection
+	failed, refused, publishing, drifted, forbidden selection
 }
 
 // selection is some refs by name.
@@ -43,6 +43,7 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	// A push that Harbor blocks until it is scanned or signed only waits.
 	keep(&t.refused, state == refs.Unpublished && p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble()))
 	keep(&t.publishing, state == refs.Unpublished)
+	keep(&t.forbidden, state == refs.Waiting && causes.IsPullRule(p.GetTrouble()))
 	keep(&t.drifted, state == refs.Drifted)
 	if t.bytesLeft += n * p.GetBytesLeft(); tree.Unpublished(p) {
 		t.unpublished += n
