@@ -118,7 +118,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	a.registry = &local.Registry{
 		ServesAll: a.Config.Registry.Type == "embedded",
 		Client:    a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
-		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms,
+		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms, Embedded: a.Embedded,
 	}
 	return address, err
 }

@@ -139,6 +139,11 @@ func readPresent(r *store.Reader, p []byte, off int64) (int, error) {
 	return 0, err
 }
 
+// damageChecker is a Local that can tell a damaged blob from a request with a wrong size.
+type damageChecker interface {
+	IsDamaged(ctx context.Context, repository, digest string, size int64) bool
+}
+
 // fromLocal opens the blob in the own registry. It also reads the first byte, because some registries fail
 // only then.
 func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
@@ -148,6 +153,10 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 	if req.GetOffset() == 0 || end == req.GetSize() { // once or twice per blob
 		size, err := s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
 		if err == nil && size != req.GetSize() {
+			c, ok := s.cfg.Local.(damageChecker)
+			if ok && c.IsDamaged(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize()) {
+				return nil, ErrNotFound
+			}
 			return nil, &sizeError{digest: req.GetDigest(), has: size, asked: req.GetSize()}
 		}
 	}

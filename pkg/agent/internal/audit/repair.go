@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -66,11 +67,16 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 		}
 		return "", x.Store.ForgetDigest(d.Digest) // it is gone from all repositories
 	}
-	hex := digests.Hex(d.Digest)
-	advice := fmt.Sprintf(
-		"remove the file blobs/sha256/%s/%s/data from the registry's storage, and it is sent again", hex[:2], hex)
+	advice := "remove the file " + causes.BlobFile(d.Digest) + " from the registry's storage, and it is sent again"
 	if digests.Long(d.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
+	}
+	if d.Kind == local.KindUnreadable && d.Manifest {
+		if _, err := x.Registry.Manifest(ctx, d.Ref.Repository, d.Digest); err == nil {
+			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
+				"repositories/%s/_manifests/tags/%s/current/link from the registry's storage",
+				x.Store.Name(d.Ref.Repository), d.Ref.Tag), nil
+		}
 	}
 	if d.Kind == local.KindUnreadable || d.Manifest {
 		// Deleting a manifest would delete all its tags. Put it again, which some registries accept.

@@ -31,6 +31,8 @@ const (
 	// repairTries is how often the repair of a ref may fail before it is reported. The agent continues to
 	// try.
 	repairTries = 2
+	// repairRounds bounds how often a verify repairs what it finds.
+	repairRounds = 3
 	// maxUnreadable is how many refs in a row may be unreadable before the verify stops.
 	maxUnreadable = 20
 )
@@ -61,7 +63,7 @@ func (x *Auditor) Verify(
 ) error {
 	v := &verifying{
 		site: x, req: req, actor: actor, snap: x.Desired.Catalog(),
-		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{},
+		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{}, obstacles: map[string]string{},
 	}
 	v.send = func(m *adminv1.VerifyResponse) error {
 		m.Site, m.Group = x.Config.Site, x.Config.Group
@@ -82,7 +84,9 @@ func (x *Auditor) Verify(
 	} else if err := v.checkAll(ctx); err != nil {
 		return err
 	}
-	if req.GetRepair() && v.differs() {
+	// A damaged tag or manifest can hide damage under it, which shows only after its repair.
+	tried := map[[3]string]bool{}
+	for round := 0; round < repairRounds && req.GetRepair() && v.hasNew(tried); round++ {
 		if err := v.repair(ctx); err != nil {
 			return err
 		}
@@ -102,16 +106,24 @@ func (v *verifying) shown() func(func(*catalogv1.Record) bool) {
 	}
 }
 
-func (v *verifying) differs() bool {
-	if len(v.held) > 0 {
-		return true
+// hasNew reports whether there are defects that are not in seen, and adds them.
+func (v *verifying) hasNew(seen map[[3]string]bool) bool {
+	before := len(seen)
+	for _, d := range v.defects() {
+		seen[[3]string{d.Ref.String(), d.Kind, d.Digest}] = true
 	}
+	return len(seen) > before
+}
+
+// defects returns those of all refs and of held content.
+func (v *verifying) defects() (all []local.Defect) {
 	for _, f := range v.found {
-		if len(f.diffs) > 0 {
-			return true
-		}
+		all = append(all, f.diffs...)
 	}
-	return false
+	for _, diffs := range v.held {
+		all = append(all, diffs...)
+	}
+	return all
 }
 
 // checkAll checks every ref.
@@ -130,7 +142,7 @@ func (v *verifying) checkAll(ctx context.Context) error {
 		if len(f.diffs) > 0 || f.held {
 			v.found[catalog.RefOf(rec)] = f
 		}
-		if unreadable == maxUnreadable {
+		if unreadable == maxUnreadable && v.site.Embedded == nil { // that one answers, so its files are damaged
 			v.siteDefects = append(v.siteDefects, local.Defect{
 				Kind: local.KindUnreadable, Reason: "stopped, because the registry answers no requests",
 			})
@@ -228,18 +240,15 @@ func (v *verifying) progress(repairing bool, n, total uint64) error {
 
 // repair delivers what differs again, waits until that succeeded or failed some times, and checks again.
 func (v *verifying) repair(ctx context.Context) error {
-	var all []local.Defect
-	refs := map[catalog.Ref]bool{}
-	for ref, f := range v.found {
-		all, refs[ref] = append(all, f.diffs...), true
+	all, refs := v.defects(), map[catalog.Ref]bool{}
+	for _, d := range all {
+		refs[d.Ref] = true
 	}
-	for ref, diffs := range v.held {
-		all, refs[ref] = append(all, diffs...), true
-	}
-	var err error
-	if v.obstacles, err = v.site.repair(ctx, all); err != nil {
+	obstacles, err := v.site.repair(ctx, all)
+	if err != nil {
 		return err
 	}
+	maps.Copy(v.obstacles, obstacles)
 	for {
 		left := uint64(0)
 		for ref := range refs {

@@ -67,6 +67,7 @@ const (
 // wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
 var widerCauses = map[string]string{
 	"account-missing":              "credentials",
+	"blob-damaged":                 "registry-digest",
 	"certificate-ended":            "unreachable",
 	"certificate-revoked":          "unreachable",
 	"expired":                      "difference-accepted",
@@ -125,6 +126,9 @@ var All = []Cause{
 	{"referrers-left-out", as[*LeftOutError],
 		"some signatures or other referrers of {ref} can't be carried",
 		"push them again in a valid format"},
+	{"blob-damaged", as[*DamagedError],
+		"the registry keeps a damaged file of a layer{figures}",
+		"remove the file {file} from the storage of {registry}"},
 	{"image-incomplete", as[*IncompleteError],
 		"the registry has the tag, but not the whole image{figures}",
 		"push {ref} again"},

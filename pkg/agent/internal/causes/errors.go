@@ -142,6 +142,24 @@ func (e *SizeError) GRPCStatus() *status.Status {
 // Is makes it an error of the image itself, which no retry fixes.
 func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid }
 
+// DamagedError means that a registry has a damaged file in place of a blob, and keeps it when the blob is uploaded.
+type DamagedError struct {
+	Blob       string
+	Has, Named int64
+	Err        error
+}
+
+func (e *DamagedError) Error() string {
+	return fmt.Sprintf("blob %s has %d bytes, not %d: %v", e.Blob, e.Has, e.Named, e.Err)
+}
+func (e *DamagedError) Unwrap() error { return e.Err }
+
+// BlobFile returns where the distribution registry and Harbor store a blob.
+func BlobFile(digest string) string {
+	algorithm, hex, _ := strings.Cut(digest, ":")
+	return fmt.Sprintf("blobs/%s/%.2s/%s/data", algorithm, hex, hex)
+}
+
 // DiskFullError is an error of the embedded registry while its disk is full. The registry itself does not say so.
 type DiskFullError struct {
 	Err  error

@@ -233,6 +233,9 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 	if errors.As(err, &incomplete) {
 		values["{figures}"] = " (" + incomplete.What + " is missing)"
 	}
+	if damaged := new(DamagedError); errors.As(err, &damaged) {
+		values["{figures}"], values["{file}"] = fmt.Sprintf(" (%d of %d bytes)", damaged.Has, damaged.Named), BlobFile(damaged.Blob)
+	}
 	if errors.As(err, &taken) {
 		values["{owner}"], values["{there}"] = taken.Owner, taken.Name
 	}

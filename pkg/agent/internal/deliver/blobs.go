@@ -30,7 +30,7 @@ func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	found := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(work.ParallelSteps)
-	for digest := range d.blobSizes {
+	for digest, named := range d.blobSizes {
 		if has, err := d.hasBlob(digest, d.repo, repo); err != nil || has {
 			if err != nil {
 				return err
@@ -38,10 +38,12 @@ func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 			continue
 		}
 		g.Go(func() error {
-			size, err := d.site.Registry.StatBlob(gctx, repo, digest)
+			size, err := d.site.Registry.CheckBlob(gctx, repo, digest, named)
 			switch {
+			case errors.As(err, new(*causes.DamagedError)):
+				return err
 			case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-				return nil // not there, or no permission to ask: then the upload shows it
+				return d.forgetOtherSize(repo, digest) // not there, or no permission to ask: then the upload shows it
 			case err != nil:
 				return err
 			}
@@ -57,10 +59,19 @@ func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	return d.site.Store.AddSizedBlobs(repo, found)
 }
 
+// forgetOtherSize forgets a blob that the store has with another size, and that the registry did not confirm.
+func (d *delivery) forgetOtherSize(repo, digest string) error {
+	size, known, err := d.site.Store.BlobSize(repo, digest)
+	if !known || size == d.blobSizes[digest] {
+		return err
+	}
+	return d.site.Store.Forget(repo, digest)
+}
+
 // hasBlob reports whether one of some repositories is known to have a blob.
 func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
-		if has, err := d.site.Store.HasBlob(repo, digest); has || err != nil {
+		if has, err := d.site.Registry.KnowsBlob(repo, digest, d.blobSizes[digest]); has || err != nil {
 			return has, err
 		}
 	}

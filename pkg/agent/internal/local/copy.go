@@ -65,7 +65,7 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 		return parts, err
 	}
 	for _, f := range parts.foreign {
-		if _, err := r.StatBlob(ctx, from, f.GetDigest()); err == nil {
+		if _, err := r.CheckBlob(ctx, from, f.GetDigest(), f.GetSize()); err == nil {
 			parts.blobs = append(parts.blobs, f)
 		} else if unlessMissing(err) != nil {
 			return parts, err

@@ -52,7 +52,7 @@ func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m regis
 // PutBlob pushes a small blob to a repository if that lacks it.
 func (r *Registry) PutBlob(ctx context.Context, repo, blob string) error {
 	digest := registry.DigestOf([]byte(blob))
-	_, err := r.StatBlob(ctx, repo, digest)
+	_, err := r.CheckBlob(ctx, repo, digest, int64(len(blob)))
 	if errors.Is(err, registry.ErrNotFound) {
 		_, err = r.PushBlob(ctx, repo, digest, InMemory(blob))
 	}

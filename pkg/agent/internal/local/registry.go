@@ -17,6 +17,7 @@ import (
 // Registry is the registry of this site. A witness has none. It is safe for concurrent use.
 type Registry struct {
 	*registry.Client
+	Embedded     *registry.Embedded // nil unless the registry is embedded
 	Headquarters bool
 	ServesAll    bool // it has no rules that refuse a pull
 	Store        naming.Store
@@ -34,6 +35,7 @@ type Registry struct {
 
 	subjects longSubjects
 	private  privateHolds
+	odd      oddBlobs
 }
 
 // Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.

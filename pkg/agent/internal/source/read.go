@@ -70,11 +70,11 @@ func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) e
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(work.ParallelSteps)
 	stat := func(b *catalogv1.Descriptor, foreign bool) {
-		if has, err := l.Store.HasBlob(repo, b.GetDigest()); err == nil && has {
+		if has, err := l.Registry.KnowsBlob(repo, b.GetDigest(), b.GetSize()); err == nil && has {
 			return
 		}
 		g.Go(func() error {
-			size, err := l.Registry.StatBlob(gctx, repo, b.GetDigest())
+			size, err := l.Registry.CheckBlob(gctx, repo, b.GetDigest(), b.GetSize())
 			if foreign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
 				return nil
 			}

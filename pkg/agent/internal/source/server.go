@@ -53,6 +53,16 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 	return size, err
 }
 
+// IsDamaged reports whether a blob has another size than it should because its file is damaged.
+func (srv *Server) IsDamaged(ctx context.Context, repo, digest string, size int64) (damaged bool) {
+	err := srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) error {
+		_, err := srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
+		damaged = damaged || errors.Is(err, local.ErrDamaged)
+		return err
+	})
+	return damaged || errors.Is(err, transfer.ErrNotFound) // another request has had it dropped
+}
+
 // wherever calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
 // which it is being promoted.
 func (srv *Server) wherever(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {

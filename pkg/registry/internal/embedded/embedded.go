@@ -187,7 +187,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
-	handler := private(e.cfg.Private).guard(e.garbage.guard(hooks.watch(app)))
+	handler := private(e.cfg.Private).guard(e.heal(e.garbage.guard(hooks.watch(app))))
 	if e.gate != nil {
 		handler = e.gate.wrap(handler)
 	}

@@ -167,6 +167,7 @@ func (u *usage) renewNamed(r *http.Request, repo string) error {
 	if err != nil {
 		return nil // likewise
 	}
+	u.makeRoom(repo, content, n.all)
 	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
 	for _, d := range n.all {
 		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
@@ -285,7 +286,7 @@ func readLink(path string) (string, error) {
 	}
 	d := strings.TrimSpace(string(b))
 	if !anyDigest.MatchString(d) {
-		return "", fmt.Errorf("%s contains %q, which is not a digest", path, oci.Clean(d))
+		return "", fmt.Errorf("%s contains %q, which is %w", path, oci.Clean(d), errBadLink)
 	}
 	return d, nil
 }

@@ -1,0 +1,120 @@
+package agent_test
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// stored returns the path of a file in the storage of the site's registry.
+func (s *site) stored(path string) string {
+	dir := "data/registry"
+	if s.own {
+		dir = "registry"
+	}
+	return filepath.Join(s.dir, dir, "data/docker/registry/v2", path)
+}
+
+func blobFile(digest string) string {
+	return "blobs/sha256/" + digest[7:9] + "/" + digest[7:] + "/data"
+}
+
+// powerCut restarts the site's agent without its cache and its spool, and cuts files of its registry to a size meanwhile.
+func (s *site) powerCut(size int64, files ...string) {
+	s.t.Helper()
+	s.kill()
+	for _, file := range files {
+		must(s.t, os.Truncate(s.stored(file), size))
+	}
+	must(s.t, os.RemoveAll(filepath.Join(s.dir, "data/store/spool")))
+	must(s.t, os.WriteFile(filepath.Join(s.dir, "data/store/cache.open"), []byte("an earlier boot"), 0o600))
+	s.start()
+	eventually(s.t, s.name+" is ready", func() error { _, err := s.get("/readyz"); return err })
+}
+
+// A new image has a layer of which the registry has a cut file. The embedded registry gets the layer again.
+func TestDamage_NewImage(t *testing.T) {
+	for name, ref := range map[string]string{"found": "app/web:2", "uploaded": "app/api:1"} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+				hq, gd, base := sites["hq"], sites["gd"], registrytest.Bytes(1, 5000)
+				hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
+				gd.powerCut(100, blobFile(registry.DigestOf(base)))
+				gd.shows(ref, hq.push(ref, registrytest.NewImage(2, base)))
+			})
+		})
+	}
+}
+
+// Another registry keeps its damaged file, so the image waits for a person. The city below gets it all the same.
+func TestDamage_ForeignRegistry(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/gd/sz"},
+			spec{name: "gd", group: "hq/gd", own: true})
+		hq, gd, sz, base := sites["hq"], sites["gd"], sites["sz"], registrytest.Bytes(1, 64<<10)
+		sz.kill()
+		gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
+		file := blobFile(registry.DigestOf(base))
+		gd.powerCut(0, file)
+		digest := hq.push("app/web:2", registrytest.NewImage(2, base))
+		hq.where("app/web:2", "gd", func(w view.Site) error { return says(w.Reason, "damaged") })
+		hq.whySays("app/web:2", "gd", "remove", file)
+		must(t, gd.gone("app/web:2"))
+		sz.start()
+		sz.shows("app/web:2", digest)
+		must(t, os.Remove(gd.stored(file)))
+		gd.shows("app/web:2", digest)
+	})
+}
+
+// One repair makes the embedded registry whole, however many files of an image are empty.
+func TestDamage_Repair(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		hq, gd := sites["hq"], sites["gd"]
+		var all []string
+		digests := map[string]string{}
+		for _, kind := range []string{"blob", "manifest", "tag", "layer", "revision", "all"} {
+			repo, img := "app/"+kind, image(1000, 1)
+			digests[repo+":1"] = hq.push(repo+":1", img)
+			hq.quiet(repo+":1", img.Manifest.Digest)
+			layer, dir := registry.DigestOf(img.Blobs[len(img.Blobs)-1]), "repositories/"+repo
+			for name, file := range map[string]string{
+				"blob": blobFile(layer), "manifest": blobFile(img.Manifest.Digest), "tag": dir + "/_manifests/tags/1/current/link",
+				"layer":    dir + "/_layers/" + strings.Replace(layer, ":", "/", 1) + "/link",
+				"revision": dir + "/_manifests/revisions/" + strings.Replace(img.Manifest.Digest, ":", "/", 1) + "/link",
+			} {
+				if kind == name || kind == "all" {
+					all = append(all, file)
+				}
+			}
+		}
+		for _, file := range all {
+			must(t, os.Truncate(gd.stored(file), 0))
+		}
+		answers, err := gd.admin.Verify(t.Context(), &adminv1.VerifyRequest{Repair: true})
+		must(t, err)
+		for {
+			r, err := answers.Recv()
+			if errors.Is(err, io.EOF) {
+				break
+			}
+			if must(t, err); r.GetDifference() != nil {
+				t.Errorf("after the repair: %v", r.GetDifference())
+			}
+		}
+		for ref, digest := range digests {
+			gd.shows(ref, digest)
+		}
+	})
+}

@@ -1,0 +1,94 @@
+package embedded
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+)
+
+// The registry replaces its files atomically. So a link without a digest, or a manifest that does not match its digest, is
+// damage, as after a power cut. The registry would fail on it for ever. Once it is removed, the content is only missing,
+// and can be put again.
+
+// errBadLink means that a link has no digest.
+var errBadLink = errors.New("not a digest")
+
+// heal wraps a handler: if a request for a manifest, or a question for a blob, fails, it removes the damaged files that the
+// request has used.
+func (e *Registry) heal(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
+		n := len(parts)
+		if n < 3 || parts[n-2] != "manifests" && (parts[n-2] != "blobs" || r.Method != http.MethodHead) {
+			next.ServeHTTP(w, r)
+			return
+		}
+		repo, reference := strings.Join(parts[:n-2], "/"), parts[n-1]
+		next.ServeHTTP(&onFailure{ResponseWriter: w, do: func() {
+			if oci.ValidRepository(repo) {
+				e.healReference(r.Context(), repo, reference)
+			}
+		}}, r)
+	})
+}
+
+// healReference removes what is damaged of a tag or a digest. A tag stays listed, so that it is not taken for deleted.
+func (e *Registry) healReference(ctx context.Context, repo, reference string) {
+	u := e.garbage.usage
+	if oci.ValidTag(reference) {
+		reference = u.dropBadLink(filepath.Join(u.tagPath(repo, reference), currentLink))
+	}
+	if !oci.KnownDigest(reference) {
+		return
+	}
+	u.dropBadLink(filepath.Join(u.layerPath(repo, reference), linkFile))
+	if u.dropBadLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
+		return
+	}
+	if _, err := e.DropDamaged(ctx, reference); err != nil {
+		e.log.Warn("a manifest could not be checked", "repository", repo, "digest", reference, "error", err)
+	}
+}
+
+// dropBadLink returns the digest in a link, or "". It removes a link that has none.
+func (u *usage) dropBadLink(path string) string {
+	digest, err := readLink(path)
+	if errors.Is(err, errBadLink) {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		if digest, err = readLink(path); errors.Is(err, errBadLink) { // else it was put again meanwhile
+			_ = os.Remove(path) // otherwise the next request fails, too
+		}
+	}
+	return digest
+}
+
+// makeRoom removes the damaged files that would outlast the put of a manifest: a copy of it with another size, and the
+// links to what it names.
+func (u *usage) makeRoom(repo string, content []byte, named []string) {
+	path := filepath.Join(u.blobPath(oci.DigestOf(content)), dataFile)
+	if fi, err := os.Stat(path); err == nil && fi.Size() != int64(len(content)) {
+		_ = os.Remove(path) // otherwise the next read fails, and tries it again
+	}
+	for _, digest := range named {
+		u.dropBadLink(filepath.Join(u.layerPath(repo, digest), linkFile))
+	}
+}
+
+// onFailure calls a function before an error of the server is answered.
+type onFailure struct {
+	http.ResponseWriter
+	do func()
+}
+
+func (w *onFailure) WriteHeader(status int) {
+	if status >= http.StatusInternalServerError {
+		w.do()
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
