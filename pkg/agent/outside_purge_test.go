@@ -3,6 +3,7 @@ package agent_test
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -70,8 +71,8 @@ func TestPurge(t *testing.T) {
 		leaky, shared := registrytest.NewImage(1, base, secret), registrytest.NewImage(2, base)
 		index := registrytest.Image{Manifest: registrytest.NewIndex(leaky.Manifest, shared.Manifest)}
 		sbom := registrytest.NewArtifact("application/spdx+json", "sbom", &leaky.Manifest)
-		hq.push("app/web:0", shared)
-		for _, img := range []registrytest.Image{leaky, sbom} {
+		other := hq.push("app/web:0", registrytest.NewImage(4, base))
+		for _, img := range []registrytest.Image{leaky, shared, sbom} {
 			hq.push("app/web:"+img.Manifest.Digest, img)
 		}
 		leaked := hq.push("app/web:1", index)
@@ -107,7 +108,7 @@ func TestPurge(t *testing.T) {
 			if s.spooled(secret) {
 				t.Errorf("the spool of %s has the layer", s.name)
 			}
-			s.shows("app/web:0", shared.Manifest.Digest)
+			s.shows("app/web:0", other)
 		}
 		if !gd.spooled(base) {
 			t.Error("a layer that other images need has left the spool")
@@ -212,5 +213,50 @@ func TestPurge_EndsWithASlowClock(t *testing.T) {
 		hq.quiet("app/web:1", hq.push("app/web:1", image(1000, 1)))
 		time.Sleep(10 * time.Second)
 		hq.intact("app/web", digest)
+	})
+}
+
+// A purge is not done while another index has a part of the image. It names that index, and leaves it.
+func TestPurge_SharedPart(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, harbor: true})
+		hq, gd, leaky := sites["hq"], sites["gd"], image(1000, 1)
+		secret := hq.push("app/web:"+leaky.Manifest.Digest, leaky)
+		build := func(ref string) string {
+			attestation := image(100, 1)
+			hq.push("app/web:"+attestation.Manifest.Digest, attestation)
+			digest := hq.push(ref, registrytest.Image{Manifest: registrytest.NewIndex(leaky.Manifest, attestation.Manifest)})
+			hq.quiet(ref, digest)
+			return digest
+		}
+		untagged, purged, other := build("app/web:1"), build("app/web:1"), build("app/web:2")
+		// Harbor does not delete a manifest that an index names.
+		gd.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, Code: "VIOLATE_FOREIGN_KEY_CONSTRAINT",
+			Match: func(r *http.Request) bool {
+				_, named := gd.faulty.Content("app/web", untagged)
+				return named && harbortest.On(http.MethodDelete, secret)(r)
+			}})
+		if r := hq.purge("app/web:1"); !slices.Equal(r.GetKeptBy(), []string{"app/web:2"}) {
+			t.Errorf("purged %v", r)
+		}
+		for _, s := range sites {
+			hq.where("app/web:1", s.name, purgeIs(view.PurgeKept, "app/web:2"))
+			s.lacks("app/web", purged)
+		}
+		hq.whySays("app/web:1", "gd", "purge", "app/web:2")
+
+		hq.unpublish("app/web:2") // an undo would bring the part back
+		hq.where("app/web:1", "hq", purgeIs(view.PurgeRefused, "app/web@"+other))
+		hq.purge("app/web:2")
+		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web@"+untagged))
+		hq.whySays("app/web:1", "gd", "--purge")
+		if _, ok := gd.faulty.Content("app/web", untagged); !ok {
+			t.Error("the older index was removed unasked")
+		}
+		hq.purge(catalog.PinRef("app/web", untagged).String())
+		for _, s := range sites {
+			hq.where("app/web:1", s.name, inState("delivered"))
+			s.lacks("app/web", secret)
+		}
 	})
 }

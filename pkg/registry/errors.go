@@ -21,6 +21,8 @@ var (
 	ErrQuota = errors.New("quota exceeded")
 	// ErrImmutable: a rule makes the tag immutable.
 	ErrImmutable = errors.New("immutable tag")
+	// ErrReferenced: a manifest can't be deleted, because an index names it.
+	ErrReferenced = errors.New("an index names the manifest")
 	// ErrPullRule: a rule of the registry forbids pulling existing content, such as Harbor's rules against
 	// vulnerable or unsigned images.
 	ErrPullRule = errors.New("pull forbidden by a rule")
@@ -177,8 +179,10 @@ func (e *Error) Is(target error) bool {
 		return e.Status == http.StatusInsufficientStorage ||
 			e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
 	case ErrImmutable:
-		return !e.Is(ErrPullRule) && (e.Status == http.StatusPreconditionFailed ||
+		return !e.Is(ErrPullRule) && !e.Is(ErrReferenced) && (e.Status == http.StatusPreconditionFailed ||
 			e.Status/100 == 4 && e.messageHas("immutable"))
+	case ErrReferenced:
+		return e.Code == codeForeignKey
 	case ErrPullRule:
 		return e.Status == http.StatusPreconditionFailed && (e.read || e.Code == codePolicyViolation)
 	case ErrReadOnly:
@@ -213,6 +217,7 @@ const (
 	codeBlobUploadInvalid   = "BLOB_UPLOAD_INVALID"
 	codeBlobUploadUnknown   = "BLOB_UPLOAD_UNKNOWN"
 	codeDigestInvalid       = "DIGEST_INVALID"
+	codeForeignKey          = "VIOLATE_FOREIGN_KEY_CONSTRAINT" // Harbor's own
 	codeManifestBlobUnknown = "MANIFEST_BLOB_UNKNOWN"
 	codeNameInvalid         = "NAME_INVALID"
 	codePolicyViolation     = "PROJECTPOLICYVIOLATION" // Harbor's own

@@ -63,10 +63,22 @@ func (u Unpublish) purgeText(s Style) string {
 		text += s.paint(yellow, Clean(line)) + "\n"
 	}
 	if u.Sites != nil {
-		text += "Now " + PurgeSummary(*u.Sites) + "\n"
+		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeObstacles(*u.Sites)
 	}
 	return text + "Layers that other images have stay, and so do copies that were pulled: replace any secret that has leaked.\n" +
 		"To see each site, run: fanoutctl where " + Clean(u.Ref) + "\n"
+}
+
+// purgeObstacles names what keeps the image at some sites, and what to do. Each reason is named once.
+func purgeObstacles(sites []Site) (text string) {
+	seen := map[string]bool{}
+	for _, x := range sites {
+		if (x.Purge == PurgeKept || x.Purge == PurgeRefused) && x.Mend != "" && !seen[x.Reason] && len(seen) < maxSameImage {
+			seen[x.Reason] = true
+			text += fmt.Sprintf("At %s: %s\n  To do: %s\n", Clean(x.Site), Clean(x.Reason), Clean(x.Mend))
+		}
+	}
+	return text
 }
 
 // PurgeSummary counts the sites by the state of a purge.

@@ -36,6 +36,10 @@ func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor str
 			rec, err = s.Parts.Publisher.Unpinned(ctx, ref)
 		}
 		already := catalog.IsPurge(rec)
+		var sharing []string
+		if err == nil {
+			sharing = s.Parts.Overview.SharingParts(rec)
+		}
 		if err == nil && !already && !req.GetDryRun() {
 			rec, err = s.Parts.Publisher.Purge(ctx, rec, actor)
 		}
@@ -45,7 +49,7 @@ func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor str
 			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 		}
 		resp := s.Parts.Overview.Purge(rec)
-		resp.Deletion.Already = already
+		resp.Deletion.Already, resp.KeptBy = already, append(resp.KeptBy, sharing...)
 		return resp, nil
 	})
 }

@@ -55,6 +55,25 @@ func PurgeBlocked(tags []string) *treev1.Trouble {
 		"delete these tags in the site's registry, or purge them if they are published")
 }
 
+// PurgeShared explains that other images have manifests of a purged one.
+func PurgeShared(images []string) *treev1.Trouble {
+	return New(causePurge, "the image or a part of it stays, since these have it, too: "+phrase.List(images, 5),
+		"purge each of them, or delete it in the site's registry if it was never published: fanoutctl unpublish "+
+			images[0]+" --purge")
+}
+
+// PurgeReferenced explains that an index, which the agent can't find, keeps a manifest of a purged image.
+func PurgeReferenced(repo string) *treev1.Trouble {
+	return New(causePurge, "the image or a part of it stays, since an index without a tag names it",
+		"delete the artifacts without a tag of "+repo+" in the site's registry")
+}
+
+// PurgeIgnored explains that a registry accepts a deletion, and does not carry it out.
+func PurgeIgnored() *treev1.Trouble {
+	return New(causePurge, "the registry still serves a manifest that it has deleted",
+		"clear the cache of the registry, or of a proxy in front of it")
+}
+
 // PurgeUnknown explains that a site only deletes the tag of a purge.
 func PurgeUnknown(site string) *treev1.Trouble {
 	return New(CauseOlder, "the image stays, since the agent there, or one above it, is too old to purge",

@@ -39,6 +39,31 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	return r
 }
 
+// SharingParts returns the other refs of a record's repository whose images have a manifest of its images, without being
+// one of them. A purge removes the manifests from the cache, so ask before it.
+func (o *Overview) SharingParts(rec *catalogv1.Record) (refs []string) {
+	partsOf := func(t catalog.Target) []string {
+		return append(o.Refs.Children(t.Descriptor.GetDigest()), t.Descriptor.GetDigest())
+	}
+	images, parts := map[string]bool{}, map[string]bool{}
+	for _, t := range catalog.Images(rec) {
+		images[t.Descriptor.GetDigest()] = true
+		for _, part := range partsOf(t) {
+			parts[part] = true
+		}
+	}
+	isImage := func(t catalog.Target) bool { return images[t.Descriptor.GetDigest()] }
+	hasPart := func(t catalog.Target) bool {
+		return slices.ContainsFunc(partsOf(t), func(part string) bool { return parts[part] })
+	}
+	for other := range o.Node.Catalog().Repository(rec.GetRepository()) {
+		if content := catalog.Content(other); !slices.ContainsFunc(content, isImage) && slices.ContainsFunc(content, hasPart) {
+			refs = append(refs, typed(catalog.RefOf(other)))
+		}
+	}
+	return refs
+}
+
 // typed returns a ref as people write it.
 func typed(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
 

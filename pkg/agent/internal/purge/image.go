@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -14,7 +12,6 @@ import (
 	"github.com/fanout-io/fanout/internal/layerdelta"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -32,10 +29,8 @@ const (
 // errBusy means that a transfer still writes the image, or that the catalog has just changed.
 var errBusy = errors.New("the image is in use")
 
-// usedError lists the tags in the registry that need the image, and that a purge must not delete.
-type usedError []string
-
-func (e usedError) Error() string { return "the image is used by " + strings.Join(e, ", ") }
+// errStays means that the registry still has a manifest after it has accepted its deletion.
+var errStays = errors.New("the registry still serves a manifest that it has deleted")
 
 // note is what the store has of a purged image. It is written before anything is deleted, since only the manifests say
 // what belongs to the image.
@@ -43,6 +38,7 @@ type note struct {
 	Manifests []string // each before its children
 	Blobs     []string // after the removal: those that the registry may still have
 	Removed   bool
+	Checked   bool      // after the removal, the registry had none of the manifests; releases up to 0.3.0 did not ask
 	Returned  bool      // it was removed, and the registry has had it again since
 	AskAt     time.Time // when the registry is asked for the blobs
 }
@@ -73,7 +69,7 @@ func (i *image) remove(ctx context.Context) (string, error) {
 		return "", err
 	}
 	present, err := i.isPresent(ctx)
-	if err == nil && (present || !i.note.Removed) {
+	if err == nil && (present || !i.note.Checked) {
 		err = i.removeAll(ctx, present)
 	}
 	if err != nil {
@@ -161,7 +157,7 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	if err != nil {
 		return err
 	}
-	if i.note.Removed, i.note.AskAt = true, time.Now(); present {
+	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, time.Now(); present {
 		i.note.AskAt = time.Now().Add(i.askEvery())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
 	}
@@ -233,117 +229,6 @@ func (i *image) withDeltas(blobs []string) (all []string) {
 		}
 	}
 	return append(all, blobs...)
-}
-
-// deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them.
-// Blobs are left to the registry, which alone knows all that needs them.
-func (i *image) deleteManifests(ctx context.Context) error {
-	tags, err := i.readTags(ctx)
-	if err != nil {
-		return err
-	}
-	own, needed, err := i.sortTags(ctx, tags)
-	if err != nil {
-		return err
-	}
-	if i.isKept() { // it was pushed again meanwhile
-		return errBusy
-	}
-	for _, digest := range needed.without(i.note.Manifests) {
-		for _, d := range []string{tags[registry.FallbackTag(digest)], digest} {
-			if err := i.deleteManifest(ctx, d); err != nil {
-				return err
-			}
-		}
-	}
-	for _, ref := range own {
-		i.Queue.Add(work.KeyOf(ref))
-	}
-	return nil
-}
-
-// deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.
-func (i *image) deleteManifest(ctx context.Context, digest string) error {
-	if digest == "" {
-		return nil
-	}
-	has, err := i.has(ctx, digest)
-	if has {
-		err = unlessAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest))
-	}
-	if err != nil {
-		return err
-	}
-	return i.Store.Forget(i.repo, digest)
-}
-
-// readTags returns the tags of the repository with their digests.
-func (i *image) readTags(ctx context.Context) (map[string]string, error) {
-	tags, err := i.Registry.TagDigests(ctx, i.repo)
-	if err != nil {
-		return nil, unlessAbsent(err)
-	}
-	for tag, digest := range tags {
-		if digest == "" {
-			if tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag}); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return tags, nil
-}
-
-// sortTags returns the tags that go with the image, and the manifests that the other tags and the records of the
-// repository need. It returns a usedError if they need the image itself.
-func (i *image) sortTags(ctx context.Context, tags map[string]string) (own []catalog.Ref, needed *content, err error) {
-	var users usedError
-	needed = new(content)
-	need := func(ref catalog.Ref, roots ...string) error {
-		var under content
-		err := under.add(ctx, i.read, roots...)
-		if needed.include(under.manifests, nil); under.has[i.digest] && !slices.Contains(users, ref.String()) {
-			users = append(users, ref.String())
-		}
-		return err
-	}
-	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		ref, shown := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
-		if _, fallback := registry.IsFallbackTag(tag); fallback || shown == "" ||
-			shown == i.digest && registry.IsHoldTag(tag) {
-			continue
-		}
-		if shown == i.digest {
-			if ours, err := i.isOurs(ref); err != nil {
-				return nil, nil, err
-			} else if ours {
-				own, i.named = append(own, ref), ref
-				continue
-			}
-			i.Queue.Add(work.KeyOf(ref))
-		}
-		if err := need(ref, shown); err != nil {
-			return nil, nil, err
-		}
-	}
-	for rec := range i.Node.Catalog().Repository(i.repo) {
-		if err := need(catalog.RefOf(rec), liveRoots(rec)...); err != nil {
-			return nil, nil, err
-		}
-	}
-	if len(users) > 0 {
-		return nil, nil, users
-	}
-	return own, needed, nil
-}
-
-// isOurs reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
-// delivered or published may be a new push, and the keeper decides about it.
-func (i *image) isOurs(ref catalog.Ref) (bool, error) {
-	st, err := i.Refs.Stored(ref)
-	snap := i.Node.Catalog()
-	rec, _ := snap.Get(ref)
-	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.In(snap).BaseRevision <= snap.Position().GetRevision()
-	return delivered || !i.Config.Headquarters() && i.had(rec), err
 }
 
 // checkCollected returns the state of an image whose manifests are gone.

@@ -187,12 +187,22 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 
 // explain returns the state after an error, and what a person can do. A refusal needs a person.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
-	var tags usedError
+	var used *usedError
 	switch {
-	case errors.Is(err, errBusy), errors.As(err, &tags) && failures < patience:
+	case errors.Is(err, errBusy):
 		return view.PurgeWaits, nil
-	case tags != nil:
-		return view.PurgeRefused, causes.PurgeBlocked(tags)
+	case errors.As(err, &used) && len(used.records) == len(used.all()):
+		return view.PurgeKept, causes.PurgeShared(used.records)
+	case failures < patience && (used != nil || errors.Is(err, errStays)):
+		return view.PurgeWaits, nil
+	case used != nil && len(used.images) == 0:
+		return view.PurgeRefused, causes.PurgeBlocked(used.all())
+	case used != nil:
+		return view.PurgeRefused, causes.PurgeShared(used.all())
+	case errors.Is(err, registry.ErrReferenced):
+		return view.PurgeRefused, causes.PurgeReferenced(ref.Repository)
+	case errors.Is(err, errStays):
+		return view.PurgeRefused, causes.PurgeIgnored()
 	}
 	for _, refusal := range []error{registry.ErrImmutable, registry.ErrDenied, registry.ErrUnauthorized,
 		registry.ErrUnsupported, registry.ErrReadOnly, registry.ErrShadow} {
