@@ -95,7 +95,7 @@ func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
 		r.Answer = fmt.Sprintf("%s is purged and can't be pulled, but its layers are still at %s.", r.GetRef(), r.GetSite())
 		r.Mend = "run the garbage collection of that registry; the embedded registry does so by itself"
 	case view.PurgeKept:
-		r.Mend = "purge what has the image, too: " + strings.Join(keptBy, ", ")
+		r.Mend = cmp.Or(r.Mend, "purge what has the image, too: "+strings.Join(keptBy, ", "))
 	}
 }
 

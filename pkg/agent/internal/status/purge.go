@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -33,7 +34,7 @@ func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
 	case state == view.PurgeAwaitsGC && deleted:
 		set(states.Delivered, state, "the image is deleted; its layers stay until the registry's garbage collection", nil)
 	case state == view.PurgeKept:
-		set(states.Accepted, state, "the image stays, since another tag or a pin has it", nil)
+		set(states.Accepted, state, cmp.Or(t.GetSummary(), "the image stays, since another tag or a pin has it"), t)
 	case states.OfSite(h).Silent() && !deleted:
 		s.Purge = view.PurgeWaits
 	case state == view.PurgeRefused:
