@@ -71,6 +71,11 @@ func (s *site) unpublish(ref string) {
 // saysOfHolds checks the state and the words of doctor's check of holds.
 func (s *site) saysOfHolds(words ...string) {
 	s.t.Helper()
+	must(s.t, says(s.checkOfHolds(), words...))
+}
+
+func (s *site) checkOfHolds() string {
+	s.t.Helper()
 	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
 	must(s.t, err)
 	r, err := answers.Recv()
@@ -79,7 +84,7 @@ func (s *site) saysOfHolds(words ...string) {
 	if i < 0 {
 		s.t.Fatalf("holds are not checked: %v", r)
 	}
-	must(s.t, says(r.GetChecks()[i].String(), words...))
+	return r.GetChecks()[i].String()
 }
 
 // TestHolds_Staged: private staged content can't be pulled, reaches a city, and counts against the team's quota only when
@@ -215,5 +220,35 @@ func testHoldsQuotaAtAWave(t *testing.T) {
 	for _, ref := range refs {
 		ref, digest, _ := strings.Cut(ref, "@")
 		gd.shows(ref, digest)
+	}
+}
+
+// While the private project can't take it, staged content stays away from the team's repository.
+func TestHolds_FailClosed(t *testing.T) {
+	for words, project := range map[string]harbortest.Project{
+		"quota of project fanout": {Quota: 40 << 10},
+		"is public":               {Metadata: map[string]string{"public": "true"}},
+	} {
+		t.Run(words, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
+				hq.quiet(heldRef, hq.push(heldRef, image(1000, 1)))
+				gd.faulty.SetProject("fanout", project)
+				hq.stage()
+				digest := hq.push(heldRef, image(64<<10, 1))
+				hq.where(heldRef, "gd-a", func(w view.Site) error { return says(w.Summary, words) })
+				p := hq.promote(heldRef+"@"+digest, "", `{name: all, groups: ["**"]}`)
+				p.until("the rollout names the reason", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words) })
+				time.Sleep(time.Minute)
+				must(t, gd.gone(heldRepo+":"+digest))
+				gd.saysOfHolds("warn", words, "staged content does not arrive")
+
+				gd.faulty.SetProject("fanout", harbortest.Project{})
+				hq.where(heldRef, "gd-a", inState("held"))
+				gd.intact(registry.HeldRepository, digest)
+				must(t, gd.gone(heldRepo+":"+digest))
+				eventually(t, "doctor no longer warns", func() error { return says(gd.checkOfHolds(), "held and staged content") })
+			})
+		})
 	}
 }

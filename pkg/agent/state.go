@@ -119,6 +119,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 		ServesAll: a.Config.Registry.Type == "embedded",
 		Client:    a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
 		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms, Embedded: a.Embedded,
+		NeedsPrivate: a.refs.MustStayPrivate,
 	}
 	return address, err
 }

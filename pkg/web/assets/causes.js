@@ -27,6 +27,7 @@ const zh = {
   "rights-read": ["代理的账号无权读取该仓库", "授予该账号拉取的权限"],
   "registry-digest": ["镜像仓库收到的字节与发出的不同", "检查两者之间是否有改动内容的代理"],
   "blob-damaged": ["镜像仓库保留着某一层的损坏文件", "从镜像仓库的存储中删除该文件"],
+  "holds-refused": ["暂存的内容无法保持私有", "在该站点运行 fanoutctl doctor，并按其关于 holds 的建议处理"],
   "registry-damaged": ["镜像仓库返回的内容与其摘要不符", "运行 fanoutctl verify 站点 --deep --repair"],
   "registry-storage": ["镜像仓库重定向到的存储不提供内容", "检查该存储、镜像仓库访问它的密钥，以及两者的时钟"],
   "old-format": ["镜像是 Docker 的 schema 1 旧格式，无法复制", "用能转换格式的客户端拉取并重新推送，例如 skopeo copy --format v2s2"],

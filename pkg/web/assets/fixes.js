@@ -50,6 +50,7 @@ export const fixes = [
   ["check the storage at %s, the registry's keys for it, and the clocks of both", "检查存储 {0}、镜像仓库访问它的密钥，以及两者的时钟"],
   ["pull %s and push it again with a client that converts it, such as skopeo copy --format v2s2", "用能转换格式的客户端拉取 {0} 并重新推送，例如 skopeo copy --format v2s2"],
   ["remove the file %s from the storage of %s", "从 {1} 的存储中删除文件 {0}"],
+  ["run fanoutctl doctor at %s, and follow its advice on holds", "在 {0} 运行 fanoutctl doctor，并按其关于 holds 的建议处理"],
   ["run fanoutctl verify %s --deep --repair", "运行 fanoutctl verify {0} --deep --repair"],
   ["run fanoutctl verify --deep --repair", "运行 fanoutctl verify --deep --repair"],
   ["free space on the disk of %s", "在 {0} 的磁盘上腾出空间"],

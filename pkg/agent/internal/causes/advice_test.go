@@ -393,6 +393,7 @@ func otherErrors(t *testing.T) map[string]error {
 		"a manifest can't be deleted":                  &registry.Error{Op: string(registry.OpDeleteManifest), Repository: askedRepository, Status: 405, Code: "UNSUPPORTED"},
 		"the registry answers, and login is refused":   &registry.Error{Op: string(registry.OpPing), Status: 403, Code: "DENIED"},
 		"a damaged file stays":                         &DamagedError{Blob: registry.DigestOf([]byte("layer")), Named: 5, Err: registry.ErrNotFound},
+		"staged content has no place":                  &PrivateError{Err: errors.New("its project is public")},
 		"part of a push is missing":                    &IncompleteError{What: "a layer, sha256:1", Err: registry.ErrNotFound},
 		"the spool is full":                            fmt.Errorf("reserving: %w", store.ErrNoSpace),
 		"the disk is full":                             fmt.Errorf("%w: %w", store.ErrNoSpace, syscall.ENOSPC),

@@ -160,6 +160,14 @@ func BlobFile(digest string) string {
 	return fmt.Sprintf("blobs/%s/%.2s/%s/data", algorithm, hex, hex)
 }
 
+// PrivateError means that the registry refuses fanout's own repository for an image that must not be pulled yet.
+type PrivateError struct{ Err error }
+
+func (e *PrivateError) Error() string {
+	return "staged content can't be kept private: " + e.Err.Error()
+}
+func (e *PrivateError) Unwrap() error { return e.Err }
+
 // DiskFullError is an error of the embedded registry while its disk is full. The registry itself does not say so.
 type DiskFullError struct {
 	Err  error

@@ -55,6 +55,9 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if refused := new(RefusedError); errors.As(err, &refused) {
 		ref = refused.Ref // it may be another ref of the same set
 	}
+	if errors.As(err, new(*PrivateError)) {
+		ref = catalog.Ref{Repository: registry.HeldRepository}
+	}
 	values := x.placeholders(ref)
 	x.addDetails(values, c, err)
 	t := New(c.Name, fill(c.summary, values), fill(x.fixOf(c, err), values))
@@ -217,6 +220,9 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 		if errors.Is(err, registry.ErrStorage) {
 			values["{figures}"] = " (" + redirect.Err.Error() + ")"
 		}
+	}
+	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
+		values["{figures}"] = quote(private.Err)
 	}
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
 		values["{figures}"] = fmt.Sprintf(" (%s of %s, and %s more are needed)", q.Used, q.Limit, q.Adding)

@@ -33,10 +33,16 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if len(raw.GetReleases()) == 0 {
 		return dr.holdPin(ctx, raw)
 	}
+	var refused error // an image that has no place must not delay those that are released
 	for _, t := range catalog.Content(raw) {
-		if err := dr.fetchTarget(ctx, raw, t); err != nil {
+		if err := dr.fetchTarget(ctx, raw, t); errors.As(err, new(*causes.PrivateError)) {
+			refused = err
+		} else if err != nil {
 			return err
 		}
+	}
+	if refused != nil {
+		return refused
 	}
 	dr.Refs.SetAhead(ref, raw.GetRevision())
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", raw.GetRevision()))
@@ -140,7 +146,7 @@ func (d *delivery) choosePlace(ctx context.Context) (err error) {
 	reg, repo, digest := d.site.Registry, d.ref.Repository, d.rec.GetTarget().GetDigest()
 	d.repo, d.other = repo, ""
 	if d.holdOnly {
-		if d.repo, err = reg.PlaceFor(ctx, repo, digest); err != nil {
+		if d.repo, err = reg.PlaceAhead(ctx, repo, digest); err != nil {
 			return err
 		}
 	}

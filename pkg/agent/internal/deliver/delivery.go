@@ -79,8 +79,10 @@ func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours str
 func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.site.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
-	if d.repo != d.ref.Repository && d.site.Registry.NoteRefusal(err) {
-		err = d.attempt(ctx) // in the repository of the ref
+	if again := false; err != nil && d.repo != d.ref.Repository {
+		if again, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.rec.GetTarget().GetDigest(), err); again {
+			err = d.attempt(ctx) // in the repository of the ref
+		}
 	}
 	d.endTrace(ctx, span, err)
 	return err

@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -27,7 +28,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 	}
 	ref := catalog.RefOf(raw)
 	if !dr.canMove(raw) {
-		if err := dr.FetchAhead(ctx, ref); err != nil {
+		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(raw)) {
 			return true, err
 		}
 	}

@@ -66,6 +66,13 @@ func ReleaseFor(raw *catalogv1.Record, group string) *catalogv1.Release {
 	return nil
 }
 
+// Released reports whether this site's group shows an image of a record, or does so again after a rollback.
+func (v *View) Released(raw *catalogv1.Record, digest string) bool {
+	return catalog.TagDigest(raw) == digest || slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool {
+		return r.GetTarget().GetDigest() == digest && slices.Contains(r.GetGroups(), v.config.Group)
+	})
+}
+
 // HeldReason returns why a group does not show the newest release of a record yet; empty: it does.
 func HeldReason(raw, rec *catalogv1.Record) string {
 	if len(raw.GetReleases()) == 0 {

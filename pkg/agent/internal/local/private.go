@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -25,9 +27,10 @@ type privateHolds struct {
 	tags wait.Lock // no tag is put there while manifests are deleted
 	puts int       // counts the tags that were put there, under that lock
 
-	mu      sync.Mutex
-	refusal error // why the registry does not allow them; nil: it does
-	at      time.Time
+	mu        sync.Mutex
+	refusal   error // why the registry does not allow them; nil: it does
+	at        time.Time
+	overQuota map[[2]string]error // by repository and digest: the holds that its quota has refused
 }
 
 // PlaceFor returns the repository into which the hold of an image goes.
@@ -50,6 +53,67 @@ func (r *Registry) PlaceFor(ctx context.Context, repo, digest string) (string, e
 		return repo, nil //nolint:nilerr // doctor reports it
 	}
 	return registry.HeldRepository, nil
+}
+
+// PlaceAhead is PlaceFor for an image that is delivered ahead of its tag. One that must stay private has no other place,
+// unless its repository has it already. It tries again at once what the registry has refused.
+func (r *Registry) PlaceAhead(ctx context.Context, repo, digest string) (string, error) {
+	place, err := r.PlaceFor(ctx, repo, digest)
+	if err != nil || place != repo {
+		return place, err
+	}
+	if needs, err := r.needsPrivate(ctx, repo, digest); !needs || err != nil {
+		return repo, err
+	}
+	if r.PlaceOf(repo, digest) != repo {
+		return registry.HeldRepository, nil // it is there
+	}
+	if err = r.tryMount(ctx); err != nil && !isTemporary(err) {
+		err = &causes.PrivateError{Err: err}
+	}
+	return registry.HeldRepository, err
+}
+
+func (r *Registry) needsPrivate(ctx context.Context, repo, digest string) (bool, error) {
+	if r.NeedsPrivate == nil {
+		return false, nil
+	}
+	if needs, err := r.NeedsPrivate(repo, digest); !needs || err != nil {
+		return false, err
+	}
+	_, err := r.Resolve(ctx, repo, digest)
+	if isTemporary(err) {
+		return false, err
+	}
+	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
+}
+
+// FallsBack reports whether the hold of an image goes into its repository, since an error means that the registry refuses
+// the private one. Otherwise it returns the error to report.
+func (r *Registry) FallsBack(ctx context.Context, repo, digest string, err error) (bool, error) {
+	if errors.As(err, new(*causes.PrivateError)) || !r.noteRefusal(repo, digest, err) {
+		return false, err
+	}
+	needs, askErr := r.needsPrivate(ctx, repo, digest)
+	return !needs && askErr == nil, &causes.PrivateError{Err: err}
+}
+
+// OverQuota returns the refusal of a private hold that is still wanted, and for which the quota had no room; nil: none.
+// The small blob of TryPrivateHolds does not show that.
+func (r *Registry) OverQuota() (refusal error) {
+	r.private.mu.Lock()
+	defer r.private.mu.Unlock()
+	maps.DeleteFunc(r.private.overQuota, func(image [2]string, err error) bool {
+		repo, digest := image[0], image[1]
+		held, _ := r.HasHoldIn(repo, repo, digest)
+		needs, _ := r.NeedsPrivate(repo, digest)
+		if r.PlaceOf(repo, digest) != repo || !held && !needs {
+			return true
+		}
+		refusal = err
+		return false
+	})
+	return refusal
 }
 
 // TryPrivateHolds returns an error unless the registry allows private holds now.
@@ -83,19 +147,31 @@ func (r *Registry) remember(refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
 	if refusal != nil && r.private.refusal == nil {
-		r.Logger.Warn("holds are tags in the repositories of their images", "repository", registry.HeldRepository, "error", refusal)
+		r.Logger.Warn("the registry refuses private holds", "repository", registry.HeldRepository, "error", refusal)
 	}
 	r.private.refusal, r.private.at = refusal, time.Now()
 }
 
-// NoteRefusal reports whether an error means that the registry refuses private holds. Then it gets none for a while.
-func (r *Registry) NoteRefusal(err error) bool {
+// maxOverQuota bounds privateHolds.overQuota.
+const maxOverQuota = 1000
+
+// noteRefusal reports whether the error of a private hold means that the registry refuses them. Then it gets none for a
+// while, except those that have no other place.
+func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	var e *registry.Error
 	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || isTemporary(e) ||
 		!errors.Is(e, registry.ErrDenied) && !errors.Is(e, registry.ErrUnauthorized) && !errors.Is(e, registry.ErrNoRepository) {
 		return false
 	}
 	r.remember(e)
+	if errors.Is(e, registry.ErrQuota) {
+		r.private.mu.Lock()
+		defer r.private.mu.Unlock()
+		if r.private.overQuota == nil || len(r.private.overQuota) >= maxOverQuota {
+			r.private.overQuota = map[[2]string]error{}
+		}
+		r.private.overQuota[[2]string{repo, digest}] = e
+	}
 	return true
 }
 
@@ -108,7 +184,7 @@ func isTemporary(err error) bool {
 
 // holdPrivately puts the private hold of an image that its repository has, and returns what it consists of.
 func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
-	defer func() { r.NoteRefusal(err) }()
+	defer func() { r.noteRefusal(repo, digest, err) }()
 	const place = registry.HeldRepository
 	if err := r.BeginHold(place, repo, digest); err != nil {
 		return parts, err

@@ -27,6 +27,8 @@ type Registry struct {
 	Tenant func(repo string) string
 	// WantsPrivate reports whether the hold of an image should be private, if the registry allows it; nil: never.
 	WantsPrivate func(repo, digest string) (bool, error)
+	// NeedsPrivate reports whether an image must not get into its repository instead; nil: never.
+	NeedsPrivate func(repo, digest string) (bool, error)
 	Platforms    registry.PlatformSelector // those that this site subscribes to
 	Logger       *slog.Logger
 

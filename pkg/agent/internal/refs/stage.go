@@ -148,3 +148,21 @@ func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 	stage, err := t.Stage(view.Catalog(), repo, digest)
 	return stage != Staged, err
 }
+
+// MustStayPrivate reports whether an image must stay out of its repository for now, whatever becomes of fanout's own: it
+// is staged privately, and has not been released to this group, or waits for the end of a freeze.
+func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
+	view := t.deps.Desired
+	if !view.StagesPrivately() || !view.MayHoldPrivately() {
+		return false, nil
+	}
+	snap := view.Catalog()
+	for _, raw := range view.Naming(snap, repo, digest) {
+		st, err := t.Stored(catalog.RefOf(raw))
+		if freeze, _ := view.Frozen(raw); err != nil || st.Base == digest || freeze == nil && view.Released(raw, digest) {
+			return false, err
+		}
+	}
+	stage, err := t.Stage(snap, repo, digest)
+	return stage == Staged || stage == Pinned, err
+}

@@ -120,7 +120,7 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 func (im *session) place(ctx context.Context, raw *catalogv1.Record, digest string) (string, error) {
 	frozen, _ := im.Desired.Frozen(raw)
 	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(raw, im.Config.Group)) {
-		return im.Registry.PlaceFor(ctx, raw.GetRepository(), digest)
+		return im.Registry.PlaceAhead(ctx, raw.GetRepository(), digest)
 	}
 	return raw.GetRepository(), nil
 }
