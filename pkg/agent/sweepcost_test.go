@@ -160,7 +160,9 @@ func storedStates(t testing.TB, a *Agent) map[string]store.RefState {
 func waitIdle(t testing.TB, a *Agent, refs int) {
 	t.Helper()
 	<-a.Checks.FirstSweep()
-	until(t, "all refs are published", func() bool { return a.Node.Catalog().Len() == refs && len(storedStates(t, a)) == refs && a.Queue.Idle() })
+	until(t, "all refs are published", func() bool {
+		return a.Node.Catalog().Len() == refs && len(storedStates(t, a)) == refs && a.Queue.Idle()
+	})
 	// Its own records cause more work.
 	seen := a.Node.Catalog().Position().GetRevision()
 	until(t, "all records are processed", func() bool { _, revision := a.refs.AllPending(); return revision == seen && a.Queue.Idle() })
