@@ -24,9 +24,17 @@ func testProjects(t *testing.T) {
 	renamed.config = strings.TrimSuffix(renamed.config, "}") + `, names: [{match: "**", as: "mirror/**"}]}`
 	asThere := harbortest.Project{Quota: 5 << 30, Metadata: map[string]string{"public": "true", "auto_scan": "true"}}
 	hq.SetProject("team", asThere)
+	hq.SetProject("safe", harbortest.Project{Metadata: map[string]string{"prevent_vul": "true", "auto_scan": "true"}})
 	tree := runTreeWith(t, map[string]*gate{"hq": top, "hq/gd/sz": same, "hq/hn": other, "hq/hb": renamed},
 		map[string]string{"hq": "sweep: {interval: 200ms}\n"}, "hq", "hq/gd", "hq/gd/sz", "hq/hn", "hq/hb")
 	digest := tree["hq"].push("team/app:1")
+	tree["hq"].push("safe/app:1")
+	waitFor(t, "a project that requires scans does not scan again when a tag moves", func() error {
+		if got, _ := gd.Project("safe"); got.Metadata["prevent_vul"] != "true" || got.Metadata["auto_scan"] != "" {
+			return fmt.Errorf("it is %+v", got)
+		}
+		return nil
+	})
 	private := map[string]string{"public": "false"}
 	for _, site := range []struct {
 		group, project string

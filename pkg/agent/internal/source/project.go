@@ -46,6 +46,10 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	if rules.Metadata == config.Same {
 		maps.Copy(out.Metadata, above.Metadata)
 	}
+	if out.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
+		// Harbor would scan an image again whenever a tag moves to it, and refuse pulls meanwhile. The agent asks for scans.
+		delete(out.Metadata, "auto_scan")
+	}
 	switch rules.Visibility {
 	case config.Same:
 		out.Metadata["public"] = above.Metadata["public"]
