@@ -252,3 +252,17 @@ func TestHolds_FailClosed(t *testing.T) {
 		})
 	}
 }
+
+// A registry without mounts can't keep anything private. It still takes part in rollouts, and doctor says what that means.
+func TestHolds_NeverPrivate(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
+		gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = true })
+		hq.stage()
+		digest := hq.push(heldRef, image(1000, 1))
+		hq.where(heldRef, "gd-a", inState("held"))
+		gd.saysOfHolds("warn", "does not mount", "staged content can be pulled")
+		hq.promote(heldRef+"@"+digest, "", `{name: all, groups: ["**"]}`)
+		gd.shows(heldRef, digest)
+	})
+}

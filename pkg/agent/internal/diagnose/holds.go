@@ -15,9 +15,6 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
 	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
 	meaning := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
-	if d.Desired.StagesPrivately() {
-		meaning = ". So staged content does not arrive, rollouts fail here, and other " + tags
-	}
 	repo := d.Registry.Store.Name(registry.HeldRepository)
 	switch {
 	case d.Desired.Shadows(registry.HeldRepository):
@@ -28,6 +25,9 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	err := d.Registry.TryPrivateHolds(ctx)
 	if err == nil {
 		err = d.Registry.OverQuota()
+	}
+	if d.Desired.StagesPrivately() && !local.NeverPrivate(err) {
+		meaning = ". So staged content does not arrive, rollouts fail here, and other " + tags
 	}
 	var refusal *registry.Error
 	switch {
@@ -46,7 +46,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
 	case errors.Is(err, local.ErrNoMount):
 		return Warn(name, err.Error()+meaning, "enable cross-repository mounts, if the registry has them; "+
-			"else let retention rules keep these tags without counting them, and do without holds.staged: private")
+			"else let retention rules keep these tags without counting them")
 	case err != nil:
 		return Warn(name, d.Explainer.Summarize(err)+meaning,
 			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").with(err)

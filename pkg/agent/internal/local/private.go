@@ -55,8 +55,17 @@ func (r *Registry) PlaceFor(ctx context.Context, repo, digest string) (string, e
 	return registry.HeldRepository, nil
 }
 
+// NeverPrivate reports whether an error means that the registry can't keep anything private, whatever its settings: it
+// does not mount, or does not say whether a project is public, as Harbor before 2.8.
+func NeverPrivate(err error) bool {
+	var e *registry.Error
+	return errors.Is(err, ErrNoMount) ||
+		errors.Is(err, registry.ErrDenied) && errors.As(err, &e) && e.Operation() == registry.OpFindProject
+}
+
 // PlaceAhead is PlaceFor for an image that is delivered ahead of its tag. One that must stay private has no other place,
-// unless its repository has it already. It tries again at once what the registry has refused.
+// unless its repository has it already, or the registry is never private. It tries again at once what the registry has
+// refused.
 func (r *Registry) PlaceAhead(ctx context.Context, repo, digest string) (string, error) {
 	place, err := r.PlaceFor(ctx, repo, digest)
 	if err != nil || place != repo {
@@ -68,7 +77,9 @@ func (r *Registry) PlaceAhead(ctx context.Context, repo, digest string) (string,
 	if r.PlaceOf(repo, digest) != repo {
 		return registry.HeldRepository, nil // it is there
 	}
-	if err = r.tryMount(ctx); err != nil && !isTemporary(err) {
+	if err = r.tryMount(ctx); NeverPrivate(err) {
+		return repo, nil // doctor says that staged content can be pulled
+	} else if err != nil && !isTemporary(err) {
 		err = &causes.PrivateError{Err: err}
 	}
 	return registry.HeldRepository, err
