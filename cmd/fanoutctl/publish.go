@@ -233,7 +233,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			followed = true
 			err = once(ctx)
 		}
-		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // it finds no ref
+		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // an older agent sees no ref
 			return &advice.Problem{What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
 				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image."}
 		}
@@ -353,9 +353,9 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
 	case !wait:
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters", p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
-	case t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites:
+	case t.onlyRetries():
 		return exitPartial, some + t.rest() + "; failed sites are retried", where
-	case t.Sites > 0 && t.Delivered >= t.Sites:
+	case t.Sites > 0 && t.Complete():
 		return exitOK, "", "" // the last site was completed in the meantime
 	}
 	return exitTimeout, "timed out: " + some + "delivery to the others continues", where

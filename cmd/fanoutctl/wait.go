@@ -28,6 +28,9 @@ func tallyOf(sites []view.Site) tally {
 	return t
 }
 
+// onlyRetries reports whether some sites have failed, and nothing else is left to wait for.
+func (t tally) onlyRetries() bool { return t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites }
+
 // rest describes the sites that are not delivered.
 func (t tally) rest() string {
 	var parts []string
@@ -94,7 +97,7 @@ func goneVerdict(ref string, r *adminv1.UnpublishResponse, last *adminv1.WhereRe
 		return &exitError{code: exitPartial, text: some + t.rest(), hint: where}
 	case errors.Is(err, errTimeout) && last == nil:
 		return &exitError{code: exitTimeout, text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, r.GetRevision()), hint: where}
-	case errors.Is(err, errTimeout) && t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites:
+	case errors.Is(err, errTimeout) && t.onlyRetries():
 		return &exitError{code: exitPartial, text: some + t.rest() + "; failed sites are retried", hint: where}
 	case errors.Is(err, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + some + "deletion at the others continues", hint: where}

@@ -209,7 +209,7 @@ func testAnnouncedAndAskedFor(t *testing.T) {
 	s := &admin.Server{Parts: a.admin, Local: true}
 	for what, ask := range map[string]func(catalog.Ref) (string, error){
 		"publish": func(ref catalog.Ref) (string, error) {
-			rec, err := s.PublishHere(t.Context(), ref, "somebody")
+			rec, err := s.PublishHere(t.Context(), ref, "", "somebody")
 			return catalog.TagDigest(rec), err
 		},
 		"promote": func(ref catalog.Ref) (string, error) {

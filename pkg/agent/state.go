@@ -116,8 +116,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 		a.Registry, err = registry.New(rc)
 	}
 	a.registry = &local.Registry{
-		ServesAll: a.Config.Registry.Type == "embedded",
-		Client:    a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
+		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
 		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms, Embedded: a.Embedded,
 		NeedsPrivate: a.refs.MustStayPrivate,
 	}

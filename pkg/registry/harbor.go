@@ -92,19 +92,13 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 		return Quota{}, err
 	}
 	in := call{
-		op: OpReadQuota, repo: repo, method: http.MethodGet, api: true,
-		path:   harborAPI + "/projects/" + url.PathEscape(project) + "/summary",
-		header: http.Header{"X-Is-Resource-Name": {"true"}}, want: []int{http.StatusOK},
+		op: OpReadQuota, repo: repo, path: harborAPI + "/projects/" + url.PathEscape(project) + "/summary",
+		header: http.Header{"X-Is-Resource-Name": {"true"}},
 	}
-	resp, err := c.do(ctx, in)
-	if err != nil {
-		return Quota{}, err
-	}
-	defer closeBody(resp)
 	var summary struct {
 		Quota *struct{ Hard, Used map[string]int64 } `json:"quota"`
 	}
-	if err := c.decode(ctx, in, resp, &summary); err != nil {
+	if err := c.getJSON(ctx, in, &summary); err != nil {
 		return Quota{}, err
 	}
 	if summary.Quota == nil { // Harbor omits what the account may not read

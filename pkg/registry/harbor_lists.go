@@ -74,16 +74,10 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 // its version only to accounts that it knows. So this also finds wrong credentials, for which Harbor would
 // list nothing but public repositories.
 func (c *Client) checkShowsChanges(ctx context.Context) error {
-	in := call{op: OpListRepositories, method: http.MethodGet, api: true, path: harborAPI + "/systeminfo",
-		want: []int{http.StatusOK}}
-	resp, err := c.do(ctx, in)
-	if err != nil {
-		return err
-	}
 	var info struct {
 		Version string `json:"harbor_version"`
 	}
-	if err := c.decode(ctx, in, resp, &info); err != nil {
+	if err := c.getJSON(ctx, call{op: OpListRepositories, path: harborAPI + "/systeminfo"}, &info); err != nil {
 		return err
 	}
 	// Earlier versions renew the update_time of a repository for pulls and descriptions only, and not when a tag or an

@@ -2,7 +2,6 @@ package registry
 
 import (
 	"context"
-	"net/http"
 	"time"
 )
 
@@ -16,19 +15,14 @@ func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.T
 	if err != nil {
 		return time.Time{}, err
 	}
-	in := call{op: OpLookUp, repo: repo, ref: tag, method: http.MethodGet, api: true, path: path + "?with_tag=true",
-		want: []int{http.StatusOK}}
-	resp, err := c.do(ctx, in)
-	if err != nil {
-		return time.Time{}, err
-	}
+	in := call{op: OpLookUp, repo: repo, ref: tag, path: path + "?with_tag=true"}
 	var artifact struct {
 		Tags []struct {
 			Name   string    `json:"name"`
 			Pushed time.Time `json:"push_time"`
 		} `json:"tags"`
 	}
-	if err := c.decode(ctx, in, resp, &artifact); err != nil {
+	if err := c.getJSON(ctx, in, &artifact); err != nil {
 		return time.Time{}, err
 	}
 	for _, t := range artifact.Tags {

@@ -76,16 +76,11 @@ func (u Unpublish) Text(s Style) string {
 
 // deliveredAt counts the sites that match the catalog, and all sites that subscribe to the ref.
 func deliveredAt(sites []Site) (delivered, total int) {
+	var c states.Count
 	for _, x := range sites {
-		if states.Ref(x.State) == states.Unsubscribed {
-			continue
-		}
-		total++
-		if states.Ref(x.State) == states.Delivered {
-			delivered++
-		}
+		c.Add(states.Ref(x.State))
 	}
-	return delivered, total
+	return c.Delivered, c.Sites
 }
 
 // Changed is the document of `undo` and `conflicts settle`: the new digest of a ref.

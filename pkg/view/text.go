@@ -106,7 +106,7 @@ func unconfirmedText(s Style, sites []Site) string {
 	asked := false
 	for _, x := range sites {
 		asked = asked || x.Confirmed
-		if !x.Confirmed && (states.Ref(x.State) == states.Delivered || states.Ref(x.State) == states.Held) {
+		if !x.Confirmed && states.Ref(x.State).HasContent() {
 			names = append(names, x.Site)
 		}
 	}

@@ -248,7 +248,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case !ok:
-			_ = j.disk.Remove(fileOf(b.GetDigest())) // mostly there is none; otherwise its space is needed
+			_ = j.disk.Remove(fileOf(b.GetDigest())) // a damaged file, if there is one, takes space
 			if i < len(image.GetBlobs()) {
 				needed += b.GetSize()
 			}

@@ -46,7 +46,7 @@ const (
 // layout is the directory of an OCI layout. Symbolic links can't lead out of it.
 type layout struct {
 	*os.Root
-	verified map[string]bool // by digest: whether the file has it
+	verified map[string]bool // by digest: whether the content of its file is right
 }
 
 // fileOf returns the path of a blob in a layout.

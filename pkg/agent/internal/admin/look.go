@@ -157,7 +157,7 @@ func (s *Server) publishAt(ctx context.Context, site string, ref catalog.Ref, ac
 		return err
 	}
 	if site == s.Parts.Config.Site {
-		_, err := s.PublishHere(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, actor)
+		_, err := s.PublishHere(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err
 	}
 	client, err := s.Parts.Overview.Reach(ctx, site)

@@ -88,7 +88,7 @@ func (s *Server) Publish(
 		return overview.NotPublishable(ref)
 	}
 	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	rec, err := s.publishHere(ctx, ref, want, actor)
+	rec, err := s.PublishHere(ctx, ref, want, actor)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
@@ -117,13 +117,9 @@ func wantedDigest(req *adminv1.PublishRequest) string {
 	return digest
 }
 
-// PublishHere publishes what this site's registry has. It returns errNothingNew if that is published already.
-func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, actor string) (*catalogv1.Record, error) {
-	return s.publishHere(ctx, ref, "", actor)
-}
-
-// publishHere is PublishHere for the digest want, or for any if that is empty.
-func (s *Server) publishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
+// PublishHere publishes what this site's registry has, which must be the digest want unless that is empty. It returns
+// errNothingNew if that is published already.
+func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
 	if s.Parts.Registry == nil {
 		return nil, errNothingNew
 	}
@@ -212,7 +208,7 @@ func (s *Server) publishElsewhere(
 		}
 		from, err := adminv1.NewAdminServiceClient(conn).Publish(peers.OnBehalf(ctx, actor), req)
 		err = forward.Relay(from, err, stream.Send)
-		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // it finds no ref
+		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // an older agent sees no ref
 			older = m.Site
 		} else if c != codes.NotFound && c != codes.Unavailable {
 			return err

@@ -60,7 +60,7 @@ func (s *Server) subscriptionDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
 	group, snap := s.Parts.Config.Group, s.Parts.Node.Catalog()
-	waits := s.Parts.Desired.HoldsSubscription(snap)
+	waits := s.Parts.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
 	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
 	if !waits {
 		return resp, nil

@@ -37,10 +37,8 @@ func (v *View) Record(ref catalog.Ref) (raw, rec *catalogv1.Record) {
 // without a record. The map must not be modified any more.
 func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) { v.missed.Store(&tombstones) }
 
-// IsIndex reports whether the target of a record is an index, with an image for each platform.
-func IsIndex(rec *catalogv1.Record) bool { return isIndex(rec.GetTarget()) }
-
-func isIndex(d *catalogv1.Descriptor) bool {
+// IsIndex reports whether a manifest is an index, with an image for each platform.
+func IsIndex(d *catalogv1.Descriptor) bool {
 	t := d.GetMediaType()
 	return t == registry.MediaTypeOCIIndex || t == registry.MediaTypeDockerList
 }

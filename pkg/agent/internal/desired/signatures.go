@@ -32,7 +32,7 @@ func (v *View) Containing(snap *catalog.Snapshot, repo, digest string, children 
 			for _, t := range catalog.Images(rec) {
 				var parts []string
 				image := t.Descriptor.GetDigest()
-				if isIndex(t.Descriptor) {
+				if IsIndex(t.Descriptor) {
 					parts = children(image)
 				}
 				for _, r := range t.Referrers {

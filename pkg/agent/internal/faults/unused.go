@@ -20,7 +20,7 @@ import (
 const (
 	// maxWarnings bounds the warnings about one kind of settings.
 	maxWarnings = 20
-	// maxTaken is the number of repositories of a pattern after which the search for one that it applies to ends.
+	// maxTaken bounds the repositories that are checked for one pattern.
 	maxTaken = 1000
 )
 
@@ -30,7 +30,7 @@ type Fabric struct {
 	groups []plan.Group // headquarters is first
 }
 
-// FabricOf returns the groups and repositories in the catalog of headquarters, which has a path.
+// FabricOf returns the groups and repositories in a catalog. headquarters is the path of that group.
 func FabricOf(snap *catalog.Snapshot, headquarters string) Fabric {
 	f := Fabric{snap, []plan.Group{{Path: headquarters, Labels: snap.Settings().GetLabels()}}}
 	for g := range snap.Groups() {

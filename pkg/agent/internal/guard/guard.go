@@ -350,7 +350,7 @@ func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 	if r, ok := req.(*adminv1.AddMemberRequest); ok { // its verb depends on the group, which it may leave out
 		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
-	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok && grouppath.Parent(g.Group) != "" { // the same
+	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok && grouppath.Parent(g.Group) != "" { // no group means this one
 		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
 	action := g.action(m.VerbFor(req), req)

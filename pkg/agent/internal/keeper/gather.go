@@ -66,7 +66,7 @@ func (k *Keeper) gather(f *facts, ours string) {
 		Announced:   k.Announced.Expects(f.key, ours),
 		Deletion:    snap.Deletion(f.ref, k.Config.Site),
 
-		Index:          desired.IsIndex(f.rec),
+		Index:          desired.IsIndex(f.rec.GetTarget()),
 		LacksPlatforms: !f.state.HasPlatforms(f.rec, k.Desired.Platforms),
 		Incomplete:     k.Refs.IsIncomplete(f.ref, ours),
 

@@ -19,7 +19,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 	if f.ours == "" || f.ours != catalog.TagDigest(f.rec) || f.Shadow || f.Unkept || catalog.Optional(f.rec) {
 		return k.Refs.ClearUnserved(f.ref)
 	}
-	if refusal == nil && desired.IsIndex(f.rec) && (f.why != work.Swept || k.Refs.Unserved(f.ref) != "") {
+	if refusal == nil && desired.IsIndex(f.rec.GetTarget()) && (f.why != work.Swept || k.Refs.Unserved(f.ref) != "") {
 		refusal = k.Registry.CheckPlatforms(ctx, f.ref.Repository, f.ours)
 	}
 	switch {
@@ -32,7 +32,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 }
 
 // refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
-// People wait for rollouts and fresh pushes, so these are asked for often. All others share one rate.
+// People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
 func (k *Keeper) refusalWait(key work.Key, err error, failures int) time.Duration {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {

@@ -13,10 +13,13 @@ import (
 // attestationLayer marks the entries of an index that describe a build. Clients don't pull them with the image.
 const attestationLayer = "application/vnd.in-toto+json"
 
+// ServesAll reports whether the registry can have no rule that refuses a pull.
+func (r *Registry) ServesAll() bool { return r.Embedded != nil }
+
 // CheckPull asks whether a client gets an image by a tag or by its digest, with all platforms of this site. A refusal
 // is registry.ErrPullRule. It does not ask for signatures, which no rule refuses.
 func (r *Registry) CheckPull(ctx context.Context, repo, reference, digest string) error {
-	if r.ServesAll {
+	if r.ServesAll() {
 		return nil
 	}
 	if err := r.Client.CheckPull(ctx, repo, reference); err != nil {
@@ -27,7 +30,7 @@ func (r *Registry) CheckPull(ctx context.Context, repo, reference, digest string
 
 // CheckPlatforms is CheckPull without the image's own manifest. It leaves missing or invalid manifests to others.
 func (r *Registry) CheckPlatforms(ctx context.Context, repo, digest string) error {
-	if r.ServesAll {
+	if r.ServesAll() {
 		return nil
 	}
 	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }

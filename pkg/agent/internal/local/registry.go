@@ -19,7 +19,6 @@ type Registry struct {
 	*registry.Client
 	Embedded     *registry.Embedded // nil unless the registry is embedded
 	Headquarters bool
-	ServesAll    bool // it has no rules that refuse a pull
 	Store        naming.Store
 	// Stored returns what this site did last with a ref.
 	Stored func(catalog.Ref) (refs.Stored, error)

@@ -8,6 +8,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
@@ -38,20 +39,12 @@ type reply struct {
 	receipt trust.Receipt
 }
 
-// shows returns the digest that the site shows, as far as it knows.
-func shows(r trust.Receipt) string {
-	if r.Asked {
-		return r.Shown
-	}
-	return r.Digest
-}
-
 // holds returns for how long a reply can be used. A watch asks again and again, so it uses replies for longer.
 func (r reply) holds(q question, watch bool) time.Duration {
 	switch {
 	case r.failed && !watch:
 		return 10 * time.Second
-	case !r.failed && shows(r.receipt) != q.digest: // the site may be about to repair that
+	case !r.failed && status.Shown(r.receipt) != q.digest: // the site may be about to repair that
 		return time.Second
 	case watch:
 		return 30 * time.Second

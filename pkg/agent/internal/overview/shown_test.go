@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	refstatus "github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
@@ -105,12 +106,12 @@ func TestShown_Again(t *testing.T) {
 		if got := s.get(left, one, true); len(got) > 0 {
 			t.Errorf("got %v", got)
 		}
-		if got := s.get(t.Context(), one, true); shows(got[one[0]]) != "sha256:b" {
+		if got := s.get(t.Context(), one, true); refstatus.Shown(got[one[0]]) != "sha256:b" {
 			t.Errorf("got %v", got)
 		}
 		digest = "sha256:a"
 		time.Sleep(time.Second)
-		if got := s.get(t.Context(), one, true); shows(got[one[0]]) != "sha256:a" {
+		if got := s.get(t.Context(), one, true); refstatus.Shown(got[one[0]]) != "sha256:a" {
 			t.Errorf("got %v", got)
 		}
 	})

@@ -161,7 +161,7 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 			whole[d] = d
 		}
 		switch {
-		case !slices.ContainsFunc(desired.Roots(rec), isIndex):
+		case !slices.ContainsFunc(desired.Roots(rec), desired.IsIndex):
 			others = append(others, rec.GetHistory()...) // a record does not say which of these were indexes
 		case catalog.IsPin(rec):
 			pinned = append(pinned, images(rec)...)
@@ -178,8 +178,6 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 	return whole
 }
 
-func isIndex(d *catalogv1.Descriptor) bool { return desired.IsIndex(&catalogv1.Record{Target: d}) }
-
 // parts returns the manifests below a manifest. One that is gone has none.
 func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []string, err error) {
 	m, err := p.Content.ReadManifest(ctx, repo, digest)
@@ -194,7 +192,7 @@ func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []stri
 		return nil, nil //nolint:nilerr // it is no index
 	}
 	for _, child := range parsed.Children {
-		if digests = append(digests, child.GetDigest()); isIndex(child) {
+		if digests = append(digests, child.GetDigest()); desired.IsIndex(child) {
 			more, err := p.parts(ctx, repo, child.GetDigest())
 			if err != nil {
 				return nil, err

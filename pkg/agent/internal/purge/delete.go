@@ -59,7 +59,9 @@ func (i *image) deleteManifests(ctx context.Context) error {
 			return err
 		}
 		for _, index := range indexes {
-			users.images = appendNew(users.images, i.repo+"@"+index)
+			if name := i.repo + "@" + index; !slices.Contains(users.images, name) {
+				users.images = append(users.images, name)
+			}
 		}
 		if digest == i.digest {
 			break // its parts can't be deleted either
@@ -69,13 +71,6 @@ func (i *image) deleteManifests(ctx context.Context) error {
 		return users
 	}
 	return nil
-}
-
-func appendNew(list []string, s string) []string {
-	if slices.Contains(list, s) {
-		return list
-	}
-	return append(list, s)
 }
 
 // deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.

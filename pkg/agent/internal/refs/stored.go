@@ -168,7 +168,7 @@ func (t *Table) Returned(rec *catalogv1.Record, since time.Time) error {
 
 // setBase stores st with the digest of a record as its base.
 func (t *Table) setBase(rec *catalogv1.Record, st store.RefState) error {
-	if st.Base = catalog.TagDigest(rec); st.Base != "" && desired.IsIndex(rec) {
+	if st.Base = catalog.TagDigest(rec); st.Base != "" && desired.IsIndex(rec.GetTarget()) {
 		st.Platforms = t.deps.Desired.Platforms.String()
 	}
 	if err := t.put(catalog.RefOf(rec), st); err != nil {

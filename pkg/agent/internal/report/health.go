@@ -199,7 +199,7 @@ func (r *Health) changes() (changes, uint64) {
 	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
 	for i, ref := range r.fetching {
 		p := pending[ref]
-		if p == nil || p.GetBlob() != nil || states.Of(p) != states.Delivering && states.Of(p) != states.Waiting {
+		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
 			continue
 		}
 		p = proto.CloneOf(p)

@@ -21,12 +21,17 @@ func Confirmable(s *adminv1.SiteRef) bool {
 	return states.Of(s).Is(states.Delivered, states.Held, states.Expired)
 }
 
+// Shown returns the digest that a site shows, as far as it knows.
+func Shown(r trust.Receipt) string {
+	if r.Asked {
+		return r.Shown
+	}
+	return r.Digest
+}
+
 // Confirm corrects the state of a record at a site by the answer of the site itself. own is the reader's group.
 func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own string) {
-	want, shown := s.GetDigest(), r.Digest
-	if r.Asked {
-		shown = r.Shown
-	}
+	want, shown := s.GetDigest(), Shown(r)
 	if shown == r.Digest && shown == s.GetWant() {
 		s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
 	}

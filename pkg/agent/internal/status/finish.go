@@ -46,9 +46,9 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	return end, true
 }
 
-// Route returns the links that content crosses to a group, and all limits on them. own is the link of that group. The
-// route goes up as long as the link that above returns for a group has bytes to carry, and no link counts with more
-// bytes than the one below it.
+// Route returns the links that content crosses to a group, and all limits on them. own is the link of that group, and
+// above returns that of a group above it. The route ends below the first link that has no bytes to carry. No link
+// counts with more bytes than the one below it.
 func Route(
 	limits *budgets.Limits, group string, urgent bool, own Link, above func(group string) Link,
 ) ([]Link, budgets.Route) {

@@ -169,7 +169,7 @@ func (v Verdict) heldReason() string {
 	return desired.HeldReason(v.record, catalog.Project(v.record, v.site.GetGroup()))
 }
 
-// Missing returns how many bytes a site lacks of an image of the record, which has a size.
+// Missing returns how many bytes a site lacks of one of the record's images. size is that of the whole image.
 func (v Verdict) Missing(size int64) int64 {
 	switch {
 	case !v.Received:

@@ -18,8 +18,8 @@ import (
 // errBadLink means that a link has no digest.
 var errBadLink = errors.New("not a digest")
 
-// heal wraps a handler: if a request for a manifest, or a question for a blob, fails, it removes the damaged files that the
-// request has used.
+// heal wraps a handler. If a request for a manifest or a HEAD request for a blob fails, it removes the damaged files that
+// the request has used.
 func (e *Registry) heal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
@@ -68,9 +68,9 @@ func (u *usage) dropBadLink(path string) string {
 	return digest
 }
 
-// makeRoom removes the damaged files that would outlast the put of a manifest: a copy of it with another size, and the
-// links to what it names.
-func (u *usage) makeRoom(repo string, content []byte, named []string) {
+// healBeforePut removes the damaged files that would outlast the put of a manifest: a copy of it with another size,
+// and the links to what it names.
+func (u *usage) healBeforePut(repo string, content []byte, named []string) {
 	path := filepath.Join(u.blobPath(oci.DigestOf(content)), dataFile)
 	if fi, err := os.Stat(path); err == nil && fi.Size() != int64(len(content)) {
 		_ = os.Remove(path) // otherwise the next read fails, and tries it again

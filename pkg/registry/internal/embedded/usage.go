@@ -167,7 +167,7 @@ func (u *usage) renewNamed(r *http.Request, repo string) error {
 	if err != nil {
 		return nil // likewise
 	}
-	u.makeRoom(repo, content, n.all)
+	u.healBeforePut(repo, content, n.all)
 	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
 	for _, d := range n.all {
 		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
