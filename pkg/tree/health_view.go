@@ -29,7 +29,7 @@ type HealthView struct {
 }
 
 // Pending returns a ref if it is pending at a site, or nil. The view knows only the refs that were passed to
-// Health. If the site has very many pending refs, the result may have only the state, without details.
+// Health, and their signatures. If the site has very many pending refs, the result may have only the state.
 func (v HealthView) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return v.pending.Get(site, ref, v.records)
 }
@@ -99,7 +99,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		t = l.table
 	}
 	v := HealthView{AsOf: time.Now()}
-	v.Groups, v.Sites, v.pending = t.Read(refs)
+	v.Groups, v.Sites, v.pending = t.Read(withSignatures(n.Catalog(), refs))
 	snap := n.Catalog() // after the reports, so that it has the records that they are about
 	v.records = snap
 	groups, sites := map[string]bool{}, map[string]bool{}
@@ -135,6 +135,21 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	}
 	v.sort()
 	return v
+}
+
+// withSignatures adds to some refs the signatures of their images that have cosign's tags.
+func withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) []catalog.Ref {
+	all := slices.Clip(refs)
+	for _, ref := range refs {
+		rec, _ := snap.Get(ref)
+		for _, image := range catalog.Content(rec) {
+			ref.Tag = catalog.SignatureTags(image.Descriptor.GetDigest())[0]
+			if _, ok := snap.Get(ref); ok {
+				all = append(all, ref)
+			}
+		}
+	}
+	return all
 }
 
 // SiteHealth returns one site as Health does, or nil. It is much cheaper. Read only.

@@ -27,7 +27,7 @@ var spoken = []string{
 	"agent/internal/admin/why.go", "agent/internal/causes/waits.go", "agent/internal/deliver/ahead.go",
 	"agent/internal/deliver/rollout.go", "agent/internal/deliver/sets.go",
 	"agent/internal/diagnose/verdict.go", "agent/internal/diagnose/why.go", "agent/internal/status/confirm.go",
-	"agent/internal/status/describe.go", "agent/internal/status/purge.go",
+	"agent/internal/status/describe.go", "agent/internal/status/purge.go", "agent/internal/status/signature.go",
 	"agent/internal/overview/problems.go", "view/unread.go",
 	"agent/internal/rollout/again.go", "agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",

@@ -96,6 +96,12 @@ func (s *Server) Publish(
 		return err
 	}
 	s.Parts.Tracer.LinkTrace(ctx, ref, rec)
+	if req.GetWait() { // for the signature, too, of which no notification may have come
+		signature := catalog.Ref{Repository: ref.Repository, Tag: catalog.SignatureTags(rec.GetTarget().GetDigest())[0]}
+		if _, err := s.PublishHere(ctx, signature, "", actor); err != nil && !errors.Is(err, errNothingNew) {
+			return status.Errorf(status.Code(err), "%s is published, but not its signature: %s", ref, status.Convert(err).Message())
+		}
+	}
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 

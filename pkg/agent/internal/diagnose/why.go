@@ -136,7 +136,7 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record) 
 		report = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
 	}
 	report.Site, report.Group, report.State = w.Config.Site, w.Config.Group, string(states.Synced)
-	v := w.Overview.Fabric(w.Node.Health()).With(status.Report{Site: report, Pending: w.Refs.ToDo(ref)}, ref, raw)
+	v := w.Overview.Fabric(w.Node.Health(ref)).With(status.Report{Site: report, Pending: w.Refs.ToDo(ref)}, ref, raw)
 	s := v.SiteRef()
 	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
 	switch {

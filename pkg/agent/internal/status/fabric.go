@@ -7,6 +7,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -38,7 +39,23 @@ func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdic
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	snap, path := f.Desired.Catalog(), r.Site.GetGroup()
+	v := f.alone(r, record)
+	if v.State != states.Delivered || v.Want == "" {
+		return v
+	}
+	ref.Tag = catalog.SignatureTags(v.Want)[0]
+	if signature, ok := f.Desired.Catalog().Get(ref); ok {
+		at := f.alone(Report{Site: r.Site, Pending: f.Reports.Pending(r.Site.GetSite(), ref)}, signature)
+		if r.Pending = withoutSignature(v, at); r.Pending != nil {
+			return f.alone(r, record)
+		}
+	}
+	return v
+}
+
+// alone returns the state of one record, whatever its signature's is.
+func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
+	snap, path, ref := f.Desired.Catalog(), r.Site.GetGroup(), catalog.RefOf(record)
 	health := f.Reports.Group(path)
 	g := Group{
 		Unsubscribed: f.unsubscribed(path, record),
