@@ -46,7 +46,7 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 		return nil
 	}
 	result, err := (&attempt{Site: s, Rebuild: r}).run(ctx)
-	if result != "" && ctx.Err() == nil {
+	if result == resultRebuilt || result != "" && ctx.Err() == nil { // ctx ends as soon as the registry has the layer
 		s.rebuilds.WithLabelValues(result).Inc()
 		s.Logger.Debug("considered a delta", "digest", r.Request.Digest, "result", result)
 	}
