@@ -34,6 +34,7 @@ func TestTombstones_DroppedWhenAllHavePassed(t *testing.T) {
 	}
 	root(t, hq).publish("app", "stays", "1")
 	hq[0].publish("app", "goes", "2")
+	until(t, "the province has the tag", func() bool { return gd[0].shows("app", "goes", "2") })
 	gone := hq[0].unpublish("app", "goes")
 	for _, s := range []*site{hq[0], gd[0]} {
 		until(t, s.cfg.Site+" drops the tombstone", func() bool {
