@@ -35,19 +35,69 @@ func TestSettingsThatSelectNothing(t *testing.T) {
 			"grant 1 of the access table: hq/nh matches no group", "bsae/* matches no repository"}
 		must(t, says(fmt.Sprint(budgets.GetWarnings(), policies.GetWarnings(), plans.GetWarnings(), access.GetWarnings()), want...))
 
-		answers, err := hq.admin.Doctor(ctx, &adminv1.DoctorRequest{})
-		must(t, err)
-		r, err := answers.Recv()
-		must(t, err)
-		var warned []string
-		for _, c := range r.GetChecks() {
-			if c.GetName() == "likely mistakes" && c.GetState() == "warn" {
-				warned = append(warned, c.GetDetail())
+		must(t, hq.warnsOf(want...))
+		sites["hn"].shows("app/web:2", hq.push("app/web:2", image(100, 1)))
+	})
+}
+
+// warnsOf returns an error unless doctor names just these likely mistakes.
+func (s *site) warnsOf(want ...string) error {
+	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
+	must(s.t, err)
+	r, err := answers.Recv()
+	must(s.t, err)
+	var warned []string
+	for _, c := range r.GetChecks() {
+		if c.GetName() == "likely mistakes" && c.GetState() == "warn" {
+			warned = append(warned, c.GetDetail())
+		}
+	}
+	if len(warned) != len(want) {
+		return fmt.Errorf("doctor warns of %q", warned)
+	}
+	return says(strings.Join(warned, "\n"), want...)
+}
+
+// TestBudgetsWithoutALink: headquarters has no link to a parent, and a city has none to children.
+func TestBudgetsWithoutALink(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
+		hq, rate := sites["hq"], []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
+		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
+		for _, c := range []struct {
+			groups         string
+			link, children []*catalogv1.RatePeriod
+			want           []string
+		}{
+			{"hq hq/gd", rate, nil, []string{"budget b: hq limits nothing"}},
+			{"hq hq/gd/sz", nil, rate, []string{"budget b: hq/gd/sz limits nothing"}},
+			{"hq/gd/sz", rate, rate, []string{"budget b: children limits nothing"}},
+			{"hq", rate, rate, []string{"budget b: link limits nothing"}},
+			{"hq hq/gd/sz", rate, rate, nil},
+			{"**", rate, nil, nil},
+			{"**", nil, rate, nil},
+		} {
+			r, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
+				{Name: "b", Groups: strings.Fields(c.groups), Link: c.link, Children: c.children}}})
+			if err := errors.Join(err, says(fmt.Sprint(r.GetWarnings()), c.want...), hq.warnsOf(c.want...)); err != nil {
+				t.Errorf("%s: %v", c.groups, err)
 			}
 		}
-		if must(t, says(strings.Join(warned, "\n"), want...)); len(warned) != len(want) {
-			t.Errorf("doctor warns of %q", warned)
-		}
-		sites["hn"].shows("app/web:2", hq.push("app/web:2", image(100, 1)))
+	})
+}
+
+// TestSubscriptionsThatSelectNothing: doctor at headquarters names each mistake once, with the groups that have it.
+func TestSubscriptionsThatSelectNothing(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		const typo = "subscribe: {repositories: ['app/**', 'prdo/**'], tags: {include: ['v*']}}\n"
+		hq := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: ['app/*']}\n"},
+			spec{name: "sz", group: "hq/gd/sz", extra: typo}, spec{name: "hn", group: "hq/hn", extra: typo},
+			spec{name: "hb", group: "hq/hb", extra: "subscribe: {tags: {include: ['relase-*']}}\n"})["hq"]
+		must(t, hq.warnsOf()) // the catalog is empty
+		hq.push("app/web:v1", image(100, 1))
+		eventually(t, "doctor names them", func() error {
+			return hq.warnsOf("subscribe.repositories of hq/gd/sz, hq/hn: prdo/** matches no repository now",
+				"subscribe.tags of hq/hb selects no tag now")
+		})
 	})
 }

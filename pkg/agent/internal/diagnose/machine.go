@@ -54,13 +54,18 @@ func (d *Doctor) withFaults(checks []Check) []Check {
 	return checks
 }
 
-// checkUnused names the parts of headquarters' budgets, policies, plans and grants that select nothing now.
+// checkUnused names the parts of headquarters' budgets, policies, plans and grants that select nothing now, and such
+// subscriptions of the groups below.
 func (d *Doctor) checkUnused() (checks []Check) {
 	snap := d.Node.Catalog()
 	f := faults.FabricOf(snap, d.Config.Group)
 	for _, text := range slices.Concat(f.Budgets(snap.Budgets()), f.Policies(), f.Plans(), f.Access()) {
 		checks = append(checks, Warn("likely mistakes", text,
 			"unless that is intended, correct the file and apply it again"))
+	}
+	for _, text := range f.Subscriptions() {
+		checks = append(checks, Warn("likely mistakes", text,
+			"unless that is intended, correct the configuration of all agents of these groups, and restart them"))
 	}
 	return checks
 }

@@ -1,7 +1,9 @@
 package faults
 
 import (
+	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"time"
 
@@ -104,17 +106,41 @@ func (f Fabric) noRepository(one string, earlier func(repository string) string)
 func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	var w warnings
 	for _, b := range all {
-		w.each("budget "+b.GetName(), orAll(b.GetGroups()), func(one string) string {
-			return f.noGroup(one, b.GetMatchLabels(), func(g plan.Group) string {
+		owner := "budget " + b.GetName()
+		w.each(owner, orAll(b.GetGroups()), func(one string) string {
+			return cmp.Or(f.noGroup(one, b.GetMatchLabels(), func(g plan.Group) string {
 				if first := budget.For(all, g.Path, g.Labels); first != b {
 					return "budget " + first.GetName()
 				}
 				return ""
-			})
+			}), f.noLink(all, b, one, len(b.GetLink()) > 0, len(b.GetChildren()) > 0))
 		})
-		w.zone("budget "+b.GetName(), b.GetTimezone())
+		if len(b.GetLink()) > 0 && len(b.GetChildren()) > 0 {
+			w.each(owner, []string{"link", "children"}, func(key string) string {
+				return f.noLink(all, b, pattern.Everything, key == "link", key == "children")
+			})
+		}
+		w.zone(owner, b.GetTimezone())
 	}
 	return w
+}
+
+// noLink returns the problem of a pattern whose groups get a budget, but have none of the links that it limits: that to
+// the parent, or those to the children. It returns "" if there is no such problem.
+func (f Fabric) noLink(all []*catalogv1.Budget, b *catalogv1.Budget, one string, parent, children bool) (problem string) {
+	for i, g := range f.groups {
+		isChild := func(x plan.Group) bool { return path.Dir(x.Path) == g.Path }
+		switch {
+		case !catalog.MatchPatterns([]string{one}, nil, g.Path) || budget.For(all, g.Path, g.Labels) != b:
+		case parent && i > 0, children && slices.ContainsFunc(f.groups, isChild):
+			return ""
+		case children:
+			problem = "limits nothing now, because no group is below " + g.Path + "; the key link limits a group's own link"
+		case parent:
+			problem = "limits nothing, because headquarters has no parent; the key children limits its links"
+		}
+	}
+	return problem
 }
 
 // orAll returns the patterns of something that may have only a selector.
