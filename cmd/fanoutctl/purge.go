@@ -49,7 +49,7 @@ func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) er
 		return err
 	}
 	fmt.Fprintln(a.stderr, "Images: "+view.Clean(strings.Join(r.GetPurged(), ", ")))
-	for _, line := range view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere()) {
+	for _, line := range view.PurgeOf(r).Warnings() {
 		fmt.Fprintln(a.stderr, view.Clean(line))
 	}
 	return a.confirm(ctx, fmt.Sprintf("Purge %s at every site at once, also at frozen ones? This can't be undone.",
@@ -106,6 +106,8 @@ func purgeVerdict(doc view.Unpublish, err error) error {
 		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
 	case err != nil:
 		return fail(exitFailed, "the wait ended: "+err.Error())
+	case len(doc.SharedWith) > 0 && (doc.Sites == nil || missing(*doc.Sites) > 0):
+		return fail(exitPartial, "a part of the image stays, since "+doc.SharedWith[0]+" has it, too")
 	case doc.Sites != nil && missing(*doc.Sites) > 0:
 		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
 	}

@@ -9,10 +9,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+var sharedPart = "sha256:" + strings.Repeat("b", 64)
+
 // purging is an agent that knows purges.
 type purging struct {
 	fake
 	keptBy []string
+	shared []string // the refs that have the manifest sharedPart
 	purged []string // the refs of the requests that were no dry run
 }
 
@@ -21,7 +24,7 @@ func (p *purging) Purge(_ context.Context, r *adminv1.PurgeRequest) (*adminv1.Pu
 		p.purged = append(p.purged, r.GetRef())
 	}
 	return &adminv1.PurgeResponse{Deletion: &adminv1.UnpublishResponse{Ref: "app:1", Revision: 7}, Purged: []string{digestA},
-		KeptBy: p.keptBy}, nil
+		KeptBy: p.keptBy, SharedWith: p.shared, Shared: []string{sharedPart}[:len(p.shared)]}, nil
 }
 
 func TestPurge_Wait(t *testing.T) {
@@ -61,6 +64,20 @@ func TestPurge_NamesOtherTags(t *testing.T) {
 	r := runTyping(t, "y\n", args...)
 	if r.code != exitPartial || !strings.Contains(r.out, advice) || strings.Join(f.purged, " ") != catalog.PinRef("app", digestA).String() {
 		t.Errorf("after yes: %+v, purged %v", r, f.purged)
+	}
+}
+
+// A part that stays does not end the wait: the sites still remove the rest.
+func TestPurge_SharedPart(t *testing.T) {
+	f := &purging{shared: []string{"app:2"}, fake: fake{where: func(_ *adminv1.WhereRequest, s whereStream) error {
+		return s.Send(&adminv1.WhereResponse{Revision: 8, Purged: []string{digestA},
+			Sites: []*adminv1.SiteRef{{Site: "a", State: "accepted", Purge: "kept"}}})
+	}}}
+	for flag, want := range map[string]string{"--yes": sharedPart, "--wait": "kept by another tag at 1"} {
+		r := runCtl(t, "--server", onSocket(t, f), "unpublish", "app:1", "--purge", flag)
+		if r.code != exitPartial || !strings.Contains(r.out, want) || !strings.Contains(r.err, "a part of the image stays, since app:2") {
+			t.Errorf("%s: %+v", flag, r)
+		}
 	}
 }
 

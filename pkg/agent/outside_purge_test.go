@@ -236,12 +236,15 @@ func TestPurge_SharedPart(t *testing.T) {
 				_, named := gd.faulty.Content("app/web", untagged)
 				return named && harbortest.On(http.MethodDelete, secret)(r)
 			}})
-		if r := hq.purge("app/web:1"); !slices.Equal(r.GetKeptBy(), []string{"app/web:2"}) {
-			t.Errorf("purged %v", r)
+		r := view.PurgeOf(hq.purge("app/web:1"))
+		if err := says(r.Text(view.Style{}), secret, "are removed", "unpublish app/web:2 --purge"); err != nil || len(r.KeptBy) > 0 {
+			t.Errorf("kept by %v: %v", r.KeptBy, err)
 		}
 		for _, s := range sites {
 			hq.where("app/web:1", s.name, purgeIs(view.PurgeKept, "app/web:2"))
 			s.lacks("app/web", purged)
+			hq.treeSays(s.name, "synced")
+			hq.whySays("app/web:1", s.name, "the image is deleted, except")
 		}
 		hq.whySays("app/web:1", "gd", "purge", "app/web:2")
 
@@ -257,6 +260,25 @@ func TestPurge_SharedPart(t *testing.T) {
 		for _, s := range sites {
 			hq.where("app/web:1", s.name, inState("delivered"))
 			s.lacks("app/web", secret)
+		}
+	})
+}
+
+// A purge names the tags of other repositories that have a platform of the image, alone or in an index.
+func TestPurge_PartElsewhere(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		hq, leaky := start(t, spec{name: "hq", group: "hq"})["hq"], image(1000, 1)
+		for repo, part := range map[string]registrytest.Image{"app/web": leaky, "app/multi": leaky, "app/clean": image(1000, 1)} {
+			other := image(100, 1)
+			hq.push(repo+":"+part.Manifest.Digest, part)
+			hq.push(repo+":"+other.Manifest.Digest, other)
+			hq.quiet(repo+":1", hq.push(repo+":1", registrytest.Image{Manifest: registrytest.NewIndex(part.Manifest, other.Manifest)}))
+		}
+		hq.quiet("app/single:1", hq.push("app/single:1", leaky))
+		for _, c := range [][]string{{"app/web:1", "app/multi:1", "app/single:1"}, {"app/single:1", "app/multi:1"}} {
+			if r := hq.purge(c[0]); !slices.Equal(r.GetElsewhere(), c[1:]) {
+				t.Errorf("the purge of %s names %v, want %v", c[0], r.GetElsewhere(), c[1:])
+			}
 		}
 	})
 }

@@ -32,10 +32,13 @@ type Unpublish struct {
 // PurgedImages is what a purge adds to Unpublish.
 type PurgedImages struct {
 	// Purged are the digests of the images. KeptBy are the other refs of the repository that have one of
-	// them, which is then not removed. Elsewhere are such refs of other repositories.
+	// them, which is then not removed. Elsewhere are the refs of other repositories that have one, or a part of one.
 	Purged    []string `json:"purged,omitempty"`
 	KeptBy    []string `json:"keptBy,omitempty"`
 	Elsewhere []string `json:"elsewhere,omitempty"`
+	// Shared are the manifests that stay, because the other images in SharedWith have them, too.
+	Shared     []string `json:"shared,omitempty"`
+	SharedWith []string `json:"sharedWith,omitempty"`
 }
 
 // UnpublishOf converts a response.

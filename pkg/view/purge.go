@@ -16,7 +16,7 @@ const (
 	PurgeAwaitsGC = "awaiting-gc"
 	// PurgeWaits means that the site has not removed the image yet.
 	PurgeWaits = "waiting"
-	// PurgeKept means that the image stays, since another record of the repository has it.
+	// PurgeKept means that the image or a part of it stays, since another record of the repository has it.
 	PurgeKept = "kept"
 	// PurgeRefused means that the image stays until a person acts.
 	PurgeRefused = "refused"
@@ -30,23 +30,31 @@ const maxSameImage = 10
 // PurgeOf converts a response.
 func PurgeOf(r *adminv1.PurgeResponse) Unpublish {
 	u := UnpublishOf(r.GetDeletion())
-	u.PurgedImages = &PurgedImages{Purged: r.GetPurged(), KeptBy: r.GetKeptBy(), Elsewhere: r.GetElsewhere()}
+	u.PurgedImages = &PurgedImages{Purged: r.GetPurged(), KeptBy: r.GetKeptBy(), Elsewhere: r.GetElsewhere(),
+		Shared: r.GetShared(), SharedWith: r.GetSharedWith()}
 	return u
 }
 
 // PurgeWarnings returns what a purge does not remove: keptBy are the refs of its repository that have the same image, and
 // elsewhere those of other repositories.
 func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
-	warn := func(text string, refs []string) {
+	return PurgedImages{KeptBy: keptBy, Elsewhere: elsewhere}.Warnings()
+}
+
+// Warnings returns what a purge does not remove.
+func (p PurgedImages) Warnings() (lines []string) {
+	warn := func(text string, refs []string, more ...any) {
 		if len(refs) > 0 {
-			lines = append(lines, fmt.Sprintf(text, phrase.List(refs, maxSameImage)))
+			lines = append(lines, fmt.Sprintf(text, append([]any{phrase.List(refs, maxSameImage)}, more...)...))
 		}
 		for _, ref := range refs[:min(len(refs), maxSameImage)] {
 			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
 		}
 	}
-	warn("The image is NOT removed, since it is also %s. To remove it, run:", keptBy)
-	warn("The same image stays in other repositories, as %s. To remove it there, run:", elsewhere)
+	warn("The image is NOT removed, since it is also %s. To remove it, run:", p.KeptBy)
+	warn("Manifests that are also part of %s are NOT removed: %s. Any others are removed. To remove these too, run:",
+		p.SharedWith, phrase.List(p.Shared, maxSameImage))
+	warn("The same image, or a part of it, stays in other repositories, as %s. To remove it there, run:", p.Elsewhere)
 	return lines
 }
 
@@ -59,7 +67,7 @@ func (u Unpublish) purgeText(s Style) string {
 			count(u.Revision), Clean(u.DeletedBy), stamp(u.DeletedAt))
 	}
 	text += "\nImages: " + images + "\n"
-	for _, line := range PurgeWarnings(u.KeptBy, u.Elsewhere) {
+	for _, line := range u.Warnings() {
 		text += s.paint(yellow, Clean(line)) + "\n"
 	}
 	if u.Sites != nil {

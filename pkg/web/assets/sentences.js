@@ -452,6 +452,8 @@ const zh = [
   ["delete these tags in the site's registry, or purge them if they are published", "在该站点的镜像仓库中删除这些标签；如果它们已发布，则清除它们"],
   ["the image or a part of it stays, since these have it, too: %s", "镜像或其一部分仍然保留，因为以下镜像也包含它：{0}"],
   ["purge each of them, or delete it in the site's registry if it was never published: fanoutctl unpublish %s --purge", "逐一清除它们；从未发布的则在该站点的镜像仓库中删除：fanoutctl unpublish {0} --purge"],
+  ["the image is deleted, except for the manifests that these have, too: %s", "镜像已删除，但以下镜像也包含的清单仍然保留：{0}"],
+  ["if those manifests must go too, purge each of them: fanoutctl unpublish %s --purge", "如果这些清单也必须删除，请逐一清除这些镜像：fanoutctl unpublish {0} --purge"],
   ["the image or a part of it stays, since an index without a tag names it", "镜像或其一部分仍然保留，因为一个没有标签的索引引用了它"],
   ["delete the artifacts without a tag of %s in the site's registry", "在该站点的镜像仓库中删除 {0} 中没有标签的制品"],
   ["the registry still serves a manifest that it has deleted", "镜像仓库仍在提供它已删除的清单"],

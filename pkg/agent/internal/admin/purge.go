@@ -36,9 +36,9 @@ func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor str
 			rec, err = s.Parts.Publisher.Unpinned(ctx, ref)
 		}
 		already := catalog.IsPurge(rec)
-		var sharing []string
+		var parts overview.SharedParts
 		if err == nil {
-			sharing = s.Parts.Overview.SharingParts(rec)
+			parts = s.Parts.Overview.SharedParts(rec)
 		}
 		if err == nil && !already && !req.GetDryRun() {
 			rec, err = s.Parts.Publisher.Purge(ctx, rec, actor)
@@ -49,7 +49,8 @@ func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor str
 			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
 		}
 		resp := s.Parts.Overview.Purge(rec)
-		resp.Deletion.Already, resp.KeptBy = already, append(resp.KeptBy, sharing...)
+		resp.Deletion.Already, resp.Shared, resp.SharedWith = already, parts.Manifests, parts.With
+		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)
 		return resp, nil
 	})
 }

@@ -62,6 +62,12 @@ func PurgeShared(images []string) *treev1.Trouble {
 			images[0]+" --purge")
 }
 
+// PurgePartStays explains that a purged image is deleted, except for the manifests that published refs need.
+func PurgePartStays(refs []string) *treev1.Trouble {
+	return New(causePurge, "the image is deleted, except for the manifests that these have, too: "+phrase.List(refs, 5),
+		"if those manifests must go too, purge each of them: fanoutctl unpublish "+refs[0]+" --purge")
+}
+
 // PurgeReferenced explains that an index, which the agent can't find, keeps a manifest of a purged image.
 func PurgeReferenced(repo string) *treev1.Trouble {
 	return New(causePurge, "the image or a part of it stays, since an index without a tag names it",

@@ -3,6 +3,7 @@ package overview
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -39,29 +40,65 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	return r
 }
 
-// SharingParts returns the other refs of a record's repository whose images have a manifest of its images, without being
-// one of them. A purge removes the manifests from the cache, so ask before it.
-func (o *Overview) SharingParts(rec *catalogv1.Record) (refs []string) {
-	partsOf := func(t catalog.Target) []string {
-		return append(o.Refs.Children(t.Descriptor.GetDigest()), t.Descriptor.GetDigest())
-	}
-	images, parts := map[string]bool{}, map[string]bool{}
+// SharedParts describes the other images that have a manifest of a record's images.
+type SharedParts struct {
+	Manifests []string // those that stay in the record's repository
+	With      []string // the refs that have them
+	Elsewhere []string // the refs of other repositories
+}
+
+// SharedParts leaves out the refs that have a whole image, which Purge names. It reads the whole catalog. A purge removes
+// the manifests from the cache, so ask before it.
+func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
+	var images, parts []string
 	for _, t := range catalog.Images(rec) {
-		images[t.Descriptor.GetDigest()] = true
-		for _, part := range partsOf(t) {
-			parts[part] = true
+		digest := t.Descriptor.GetDigest()
+		images, parts = append(images, digest), slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
+	}
+	isImage := func(t catalog.Target) bool { return slices.Contains(images, t.Descriptor.GetDigest()) }
+	for other := range o.Node.Catalog().Records() {
+		content := catalog.Content(other)
+		if slices.ContainsFunc(content, isImage) {
+			continue
+		}
+		var common []string
+		for _, t := range content {
+			common = append(common, o.manifestsAmong(parts, other, t.Descriptor)...)
+		}
+		switch {
+		case len(common) == 0:
+		case other.GetRepository() != rec.GetRepository():
+			shared.Elsewhere = append(shared.Elsewhere, typed(catalog.RefOf(other)))
+		default:
+			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, typed(catalog.RefOf(other)))
 		}
 	}
-	isImage := func(t catalog.Target) bool { return images[t.Descriptor.GetDigest()] }
-	hasPart := func(t catalog.Target) bool {
-		return slices.ContainsFunc(partsOf(t), func(part string) bool { return parts[part] })
+	slices.Sort(shared.Manifests)
+	shared.Manifests = slices.Compact(shared.Manifests)
+	return shared
+}
+
+// manifestsAmong returns those of some digests that an image of a record has. It reads an index from the cache only if
+// the record does not list its children, which it does by the first digits of their digests.
+func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
+	is := func(digest, short string) bool {
+		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 	}
-	for other := range o.Node.Catalog().Repository(rec.GetRepository()) {
-		if content := catalog.Content(other); !slices.ContainsFunc(content, isImage) && slices.ContainsFunc(content, hasPart) {
-			refs = append(refs, typed(catalog.RefOf(other)))
+	var children []string
+	for _, index := range rec.GetLifecycle().GetIndexes() {
+		if is(image.GetDigest(), index.GetDigest()) {
+			children = index.GetChildren()
 		}
 	}
-	return refs
+	if children == nil && desired.IsIndex(image) {
+		children = o.Refs.Children(image.GetDigest())
+	}
+	for _, d := range digests {
+		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return is(d, child) }) {
+			found = append(found, d)
+		}
+	}
+	return found
 }
 
 // typed returns a ref as people write it.

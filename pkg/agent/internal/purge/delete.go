@@ -19,6 +19,7 @@ type usedError struct {
 	records []string // published refs
 	tags    []string // other tags in the registry
 	images  []string // without a tag, as repository@digest: those that are held, and indexes
+	whole   bool     // they need the image itself, so nothing was deleted
 }
 
 func (e *usedError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
@@ -36,6 +37,7 @@ func (i *image) deleteManifests(ctx context.Context) error {
 	case err != nil:
 		return err
 	case needed.has[i.digest]:
+		users.whole = true
 		return users
 	case i.isKept(): // it was pushed again meanwhile
 		return errBusy

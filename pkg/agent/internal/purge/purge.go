@@ -35,7 +35,7 @@ const (
 	// patience is the number of attempts during which another tag is no refusal. The keeper may be about to remove it, or
 	// to publish it.
 	patience = 5
-	// maxDescribed bounds the purges whose problems a report describes.
+	// maxDescribed bounds the purges of one state whose problems a report describes.
 	maxDescribed = 20
 )
 
@@ -192,7 +192,10 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 	case errors.Is(err, errBusy):
 		return view.PurgeWaits, nil
 	case errors.As(err, &used) && len(used.records) == len(used.all()):
-		return view.PurgeKept, causes.PurgeShared(used.records)
+		if used.whole {
+			return view.PurgeKept, causes.PurgeShared(used.records)
+		}
+		return view.PurgeKept, causes.PurgePartStays(used.records)
 	case failures < patience && (used != nil || errors.Is(err, errStays)):
 		return view.PurgeWaits, nil
 	case used != nil && len(used.images) == 0:
@@ -217,7 +220,8 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 func (p *Purger) Report() *treev1.PurgeReport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	report, described := &treev1.PurgeReport{Revision: p.position.GetRevision()}, 0
+	report := &treev1.PurgeReport{Revision: p.position.GetRevision()}
+	described := map[string]int{} // by state, so that kept parts can't hide a refusal
 	newestFirst := func(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
 	for _, t := range slices.SortedFunc(maps.Values(p.tasks), newestFirst) {
 		if t.state == view.Purged {
@@ -225,9 +229,9 @@ func (p *Purger) Report() *treev1.PurgeReport {
 			continue
 		}
 		open := &treev1.OpenPurge{Revision: t.rec.GetRevision(), State: t.state}
-		if t.problem != nil && described < maxDescribed {
+		if t.problem != nil && described[t.state] < maxDescribed {
 			open.Trouble = t.problem
-			described++
+			described[t.state]++
 		}
 		report.Open = append(report.Open, open)
 	}

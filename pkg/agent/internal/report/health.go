@@ -36,6 +36,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -326,7 +327,9 @@ func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 
 // setPendingProblem sets the state if refs fail, or if something waits for a decision.
 func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepErr error, nextSweep time.Time) bool {
-	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetTrouble() != nil })
+	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool {
+		return p.GetTrouble() != nil && p.GetState() != view.PurgeKept // a site must keep what a published tag needs
+	})
 	h.State = string(states.Degraded)
 	switch {
 	case purge >= 0:

@@ -4344,8 +4344,13 @@ type PurgeResponse struct {
 	// kept_by are the other tags and pins of the repository that have one of the images. No site removes such an
 	// image while they have it.
 	KeptBy []string `protobuf:"bytes,3,rep,name=kept_by,json=keptBy,proto3" json:"kept_by,omitempty"`
-	// elsewhere are the tags and pins of other repositories that have one of the images. They are not affected.
-	Elsewhere     []string `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	// elsewhere are the tags and pins of other repositories that have one of the images, or a manifest of one. They
+	// are not affected.
+	Elsewhere []string `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+	// shared are the digests of the manifests that stay, because other images of the repository have them, too.
+	Shared []string `protobuf:"bytes,5,rep,name=shared,proto3" json:"shared,omitempty"`
+	// shared_with are the tags and pins of those images.
+	SharedWith    []string `protobuf:"bytes,6,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4404,6 +4409,20 @@ func (x *PurgeResponse) GetKeptBy() []string {
 func (x *PurgeResponse) GetElsewhere() []string {
 	if x != nil {
 		return x.Elsewhere
+	}
+	return nil
+}
+
+func (x *PurgeResponse) GetShared() []string {
+	if x != nil {
+		return x.Shared
+	}
+	return nil
+}
+
+func (x *PurgeResponse) GetSharedWith() []string {
+	if x != nil {
+		return x.SharedWith
 	}
 	return nil
 }
@@ -11450,12 +11469,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"deleted_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tdeletedAt\"9\n" +
 	"\fPurgeRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"\x9e\x01\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"\xd7\x01\n" +
 	"\rPurgeResponse\x12>\n" +
 	"\bdeletion\x18\x01 \x01(\v2\".fanout.admin.v1.UnpublishResponseR\bdeletion\x12\x16\n" +
 	"\x06purged\x18\x02 \x03(\tR\x06purged\x12\x17\n" +
 	"\akept_by\x18\x03 \x03(\tR\x06keptBy\x12\x1c\n" +
-	"\telsewhere\x18\x04 \x03(\tR\telsewhere\"\x1f\n" +
+	"\telsewhere\x18\x04 \x03(\tR\telsewhere\x12\x16\n" +
+	"\x06shared\x18\x05 \x03(\tR\x06shared\x12\x1f\n" +
+	"\vshared_with\x18\x06 \x03(\tR\n" +
+	"sharedWith\"\x1f\n" +
 	"\vUndoRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\"\xac\x01\n" +
 	"\fUndoResponse\x12\x10\n" +
