@@ -13,7 +13,10 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -186,7 +189,7 @@ func testRefusalRollout(t *testing.T) {
 			t.Fatalf("%s is put again, which would restart its scan", r.Path)
 		}
 	}
-	hq.where(liveRef, "gd-a", inState("waiting", forbids))
+	hq.where(liveRef, "gd-a", inState("waiting", forbids+" prod/web@"+digests.Short(nextWeb), liveRef+" stays as it is"))
 	hq.treeSays("gd-a", "syncing", forbids)
 	must(t, says(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
 	p.in("running", 0)
@@ -286,4 +289,64 @@ func testRefusalHeadquarters(t *testing.T) {
 	hq.refuses()
 	all["gd-a"].shows(liveRef, img.Manifest.Digest)
 	hq.treeSays("hq-a", "synced")
+}
+
+// attestationOf returns the ref that cosign gives to the attestation of an image in prod/web.
+func attestationOf(digest string) string { return "prod/web:" + catalog.SignatureTags(digest)[1] }
+
+// TestRefusal_Attachments: nobody signs or scans an attestation or an SBOM, so the rules of a project refuse them. That is
+// no problem of the site, or of the image's rollout.
+func TestRefusal_Attachments(t *testing.T) {
+	for _, right := range []bool{true, false} {
+		t.Run(fmt.Sprint("artifact right ", right), func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
+				gd.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = right })
+				hq.stage()
+				img, attestation := image(1<<10, 1), image(100, 2)
+				sbom := registrytest.NewArtifact("application/spdx+json", "sbom", &img.Manifest)
+				gd.refuses(attestation.Manifest.Digest, hq.pushByDigest("prod/web", sbom))
+				digest := hq.push(liveRef, img)
+				ref := attestationOf(digest)
+				hq.quiet(ref, hq.push(ref, attestation))
+				hq.promote(liveRef+"@"+digest, "", oneWave).in("succeeded", 1)
+				all["sz-a"].shows(liveRef, digest)
+				time.Sleep(time.Minute)
+				hq.treeSays("gd-a", "synced")
+				hq.quiet(ref, attestation.Manifest.Digest)
+				if found := hq.differences(&adminv1.VerifyRequest{Site: "gd-a", Deep: true}); len(found) > 0 {
+					t.Errorf("verify finds %v", found)
+				}
+			})
+		})
+	}
+}
+
+// TestRefusal_AttestationAtHeadquarters: an attestation that headquarters can't read does not delay its image's rollout.
+func TestRefusal_AttestationAtHeadquarters(t *testing.T) {
+	for name, c := range map[string]struct{ published, right bool }{
+		"new": {false, true}, "published": {true, true}, "published, without the artifact right": {true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outside(t, func(t *testing.T) {
+				all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true, extra: "sweep: {interval: 20s}\n"},
+					spec{name: "gd-a", group: "hq/gd"})
+				hq, attestation := all["hq-a"], image(100, 2)
+				hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = c.right })
+				hq.refuses()
+				hq.stage()
+				digest := hq.push(liveRef, image(1<<10, 1))
+				ref := attestationOf(digest)
+				if c.published {
+					hq.quiet(ref, hq.push(ref, attestation))
+				}
+				hq.refuses(attestation.Manifest.Digest)
+				hq.push(ref, attestation)
+				time.Sleep(time.Minute)
+				hq.promote(liveRef+"@"+digest, "", oneWave).in("succeeded", 1)
+				hq.refuses()
+				hq.quiet(ref, attestation.Manifest.Digest)
+			})
+		})
+	}
 }

@@ -154,3 +154,37 @@ func TestSignatures_Repair(t *testing.T) {
 		}, gd)
 	})
 }
+
+// rejects makes a site's registry reject the put of a tag.
+func (s *site) rejects(tag string) {
+	s.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/manifests/"+tag),
+		Status: http.StatusBadRequest, Code: "MANIFEST_INVALID", Message: "manifest invalid: unknown media type"})
+}
+
+// A push does not wait for a signature that the site never had.
+func TestSignatures_NeverDelivered(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		hq, gd, _ := withPullRules(t)
+		img := image(1000, 1)
+		tag := catalog.SignatureTags(img.Manifest.Digest)[0]
+		gd.rejects(tag)
+		hq.quiet(liveRef, hq.push(liveRef, img))
+		hq.push("prod/web:"+tag, image(100, 2))
+		hq.where("prod/web:"+tag, "gd-a", inState("failed"))
+		hq.quiet("prod/web:other", hq.push("prod/web:other", img))
+	})
+}
+
+// A tag waits for a signature that can't be put back, and the reason names it.
+func TestSignatures_NotPutBack(t *testing.T) {
+	outside(t, func(t *testing.T) {
+		hq, gd, x := withSigned(t, "")
+		tag := catalog.SignatureTags(x.digest)[0]
+		gd.rejects(tag)
+		gd.faulty.RemoveManifest(heldRepo, x.signatures[tag])
+		time.Sleep(time.Minute)
+		hq.push(heldRepo+":other", x.parts[1])
+		hq.where(heldRepo+":other", "gd", inState("failed"))
+		hq.whySays(heldRepo+":other", "gd", "its signature "+tag, "unknown media type")
+	})
+}

@@ -11,6 +11,8 @@ export const summaries = [
   ["%s of %s, and %s more are needed", "已用 {0}，上限 {1}，还需 {2}"],
   ["%s of %s, of which %s are held content, and %s more are needed", "已用 {0}，上限 {1}，其中 {2} 是保留的内容，还需 {3}"],
   ["a policy of the registry forbids pulling %s", "镜像仓库的策略禁止拉取 {0}"],
+  ["the tag %s stays as it is", "标签 {0} 保持不变"],
+  ["its signature %s is missing: %s", "缺少其签名 {0}：{1}"],
   ["a rule of the registry makes %s immutable", "镜像仓库的规则使 {0} 不可变"],
   ["the registry is in read-only mode", "镜像仓库处于只读模式"],
   ["project %s is a proxy cache and accepts no pushes", "项目 {0} 是代理缓存，不接受推送"],

@@ -114,6 +114,15 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 	c.counts.refs.Add(1)
 	l := &defects{ref: ref}
 	defer func() { f.diffs = l.list }()
+	addAttached := func(manifest bool, digest string, f *local.Fault) { // no client runs it, so a rule may refuse it
+		if !f.Forbidden {
+			l.add(manifest, digest, f)
+		}
+	}
+	add := l.add
+	if !c.site.Registry.RulesCount(ref) {
+		add = addAttached
+	}
 	d, refusal, err := c.site.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
 	if d == nil && err == nil {
 		err = refusal
@@ -133,7 +142,7 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		}
 		return f, ctx.Err()
 	case err != nil:
-		l.add(true, want, c.site.unreadable(err))
+		add(true, want, c.site.unreadable(err))
 		return f, nil
 	}
 	if f.shown = d.GetDigest(); f.shown != want {
@@ -144,19 +153,19 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		return f, nil
 	}
 	if refusal == nil && !tagsOnly {
-		refusal = c.site.Registry.CheckPlatforms(ctx, ref.Repository, want)
+		refusal = c.site.Registry.CheckPlatforms(ctx, ref, want)
 	}
 	if errors.Is(refusal, registry.ErrPullRule) {
-		l.add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
+		add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
 	if !tagsOnly {
-		if err := c.checkRoot(ctx, rec, rec.GetTarget(), l.add); err != nil {
+		if err := c.checkRoot(ctx, rec, rec.GetTarget(), add); err != nil {
 			return f, err
 		}
 	}
 	for _, r := range rec.GetReferrers() {
 		if !tagsOnly {
-			if err := c.checkRoot(ctx, rec, r, l.add); err != nil {
+			if err := c.checkRoot(ctx, rec, r, addAttached); err != nil {
 				return f, err
 			}
 		}

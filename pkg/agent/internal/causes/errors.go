@@ -191,9 +191,19 @@ var ErrUnkept = errors.New("the delivery was interrupted")
 // RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
 type RefusedError struct {
 	Ref   catalog.Ref
-	Waits bool // nothing has failed: the tag has not moved, or a scan is running
+	Waits bool   // nothing has failed: the tag has not moved, or a scan is running
+	Next  string // the digest of the refused image, if the tag has not moved to it
 	Err   error
 }
 
 func (e *RefusedError) Error() string { return e.Err.Error() }
 func (e *RefusedError) Unwrap() error { return e.Err }
+
+// SignatureError means that a tag waits for a signature of its image that can't be put back.
+type SignatureError struct {
+	Ref catalog.Ref // of the signature
+	Err error
+}
+
+func (e *SignatureError) Error() string { return "its signature " + e.Ref.Tag + ": " + e.Err.Error() }
+func (e *SignatureError) Unwrap() error { return e.Err }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
@@ -46,13 +47,19 @@ type Explainer struct {
 // Explain returns what an error means for a ref, and what a person does about it. Without a ref it takes the repository
 // from the registry's answer.
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
+	if signature := new(SignatureError); errors.As(err, &signature) {
+		t := x.Explain(signature.Ref, signature.Err)
+		t.Summary = fmt.Sprintf("its signature %s is missing: %s", signature.Ref.Tag, t.GetSummary())
+		return t
+	}
 	err = x.withoutAccount(registryFailure(err))
 	c := causeOf(err)
 	var e *registry.Error
 	if errors.As(err, &e) && ref == (catalog.Ref{}) {
 		ref.Repository = e.Repository
 	}
-	if refused := new(RefusedError); errors.As(err, &refused) {
+	refused := new(RefusedError)
+	if errors.As(err, &refused) {
 		ref = refused.Ref // it may be another ref of the same set
 	}
 	if errors.As(err, new(*PrivateError)) {
@@ -60,7 +67,12 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	}
 	values := x.placeholders(ref)
 	x.addDetails(values, c, err)
-	t := New(c.Name, fill(c.summary, values), fill(x.fixOf(c, err), values))
+	summary := c.summary
+	if refused.Next != "" {
+		values["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+		summary += "; " + fmt.Sprintf("the tag %s stays as it is", ref)
+	}
+	t := New(c.Name, fill(summary, values), fill(x.fixOf(c, err), values))
 	if e != nil {
 		t.Status, t.Code, t.Message = uint32(e.Status), e.Code, e.Message
 	}

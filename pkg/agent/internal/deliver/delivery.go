@@ -291,7 +291,7 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		ctx, span := d.site.Tracer.Start(ctx, spans.Tag)
 		err := d.putTag(ctx)
 		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
-		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.repo, d.ref.Tag, d.rec.GetTarget().GetDigest()) == nil
+		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, d.rec.GetTarget().GetDigest()) == nil
 		return err
 	}
 	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)

@@ -13,7 +13,7 @@ import (
 // needsProof reports whether the registry must serve the image of a move before its tag changes. That holds for all
 // that a rollout changes, forward or back, also at a site that learns of it after its end.
 func (dr *Deliverer) needsProof(m *move) bool {
-	if dr.Registry.ServesAll() || m.ours == m.rec.GetTarget().GetDigest() || catalog.SignedDigest(m.ref.Tag) != "" {
+	if !dr.Registry.RulesCount(m.ref) || m.ours == m.rec.GetTarget().GetDigest() {
 		return false
 	}
 	raw, _ := dr.Desired.Record(m.ref)
@@ -27,12 +27,12 @@ func (d *delivery) proveServed(ctx context.Context) error {
 	if err := d.putByDigest(ctx, digest); err != nil {
 		return err
 	}
-	err := reg.CheckPull(ctx, d.repo, digest, digest)
+	err := reg.CheckPull(ctx, d.ref, digest, digest)
 	if !errors.Is(err, registry.ErrPullRule) {
 		return err
 	}
 	refused := reg.HandleRefusal(ctx, d.ref, digest, err)
-	refused.Waits = true
+	refused.Waits, refused.Next = true, digest
 	return refused
 }
 

@@ -3,7 +3,6 @@ package deliver
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -133,7 +132,7 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 			continue
 		}
 		if err := d.restoreSignature(ctx, raw, desired.HoldsContent(image)); err != nil {
-			return fmt.Errorf("its signature %s: %w", ref.Tag, err)
+			return &causes.SignatureError{Ref: ref, Err: err}
 		}
 	}
 	return nil
@@ -151,7 +150,8 @@ func (d *delivery) restoreSignature(ctx context.Context, raw *catalogv1.Record, 
 	if freeze, _ := dr.Desired.Frozen(raw); freeze != nil && st.Base != digest {
 		return nil
 	}
-	wanted := (st.Known || released) && !catalog.Optional(rec) && dr.Desired.Keeps(ref)
+	had := st.Base != "" || st.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
+	wanted := (had || released) && !catalog.Optional(rec) && dr.Desired.Keeps(ref)
 	if !wanted && !dr.holdsAll(ref.Repository, digest) {
 		return nil
 	}

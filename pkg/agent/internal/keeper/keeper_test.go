@@ -136,7 +136,7 @@ func (s *site) FetchAhead(context.Context, catalog.Ref) error                   
 func (*site) Overwritten(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool { return false }
 
 func (s *site) Look(context.Context, catalog.Ref) (string, error, error) { return s.shows, nil, nil }
-func (*site) CheckPlatforms(context.Context, string, string) error       { return nil }
+func (*site) CheckPlatforms(context.Context, catalog.Ref, string) error  { return nil }
 
 func (*site) HandleRefusal(_ context.Context, ref catalog.Ref, _ string, refusal error) *causes.RefusedError {
 	return &causes.RefusedError{Ref: ref, Err: refusal}

@@ -20,7 +20,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 		return k.Refs.ClearUnserved(f.ref)
 	}
 	if refusal == nil && desired.IsIndex(f.rec.GetTarget()) && (f.why != work.Swept || k.Refs.Unserved(f.ref) != "") {
-		refusal = k.Registry.CheckPlatforms(ctx, f.ref.Repository, f.ours)
+		refusal = k.Registry.CheckPlatforms(ctx, f.ref, f.ours)
 	}
 	switch {
 	case refusal == nil:

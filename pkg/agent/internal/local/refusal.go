@@ -16,23 +16,30 @@ const attestationLayer = "application/vnd.in-toto+json"
 // ServesAll reports whether the registry can have no rule that refuses a pull.
 func (r *Registry) ServesAll() bool { return r.Embedded != nil }
 
-// CheckPull asks whether a client gets an image by a tag or by its digest, with all platforms of this site. A refusal
-// is registry.ErrPullRule. It does not ask for signatures, which no rule refuses.
-func (r *Registry) CheckPull(ctx context.Context, repo, reference, digest string) error {
-	if r.ServesAll() {
+// RulesCount reports whether it is a problem if a rule refuses the pull of a ref. It is none for cosign's tags: no client
+// runs them, and nobody scans or signs an attestation or an SBOM.
+func (r *Registry) RulesCount(ref catalog.Ref) bool {
+	return !r.ServesAll() && catalog.SignedDigest(ref.Tag) == ""
+}
+
+// CheckPull asks whether a client gets the image of a ref by its tag or by its digest, with all platforms of this site. A
+// refusal is registry.ErrPullRule.
+func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, digest string) error {
+	if !r.RulesCount(ref) {
 		return nil
 	}
-	if err := r.Client.CheckPull(ctx, repo, reference); err != nil {
+	if err := r.Client.CheckPull(ctx, ref.Repository, reference); err != nil {
 		return err
 	}
-	return r.CheckPlatforms(ctx, repo, digest)
+	return r.CheckPlatforms(ctx, ref, digest)
 }
 
 // CheckPlatforms is CheckPull without the image's own manifest. It leaves missing or invalid manifests to others.
-func (r *Registry) CheckPlatforms(ctx context.Context, repo, digest string) error {
-	if r.ServesAll() {
+func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error {
+	if !r.RulesCount(ref) {
 		return nil
 	}
+	repo := ref.Repository
 	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }
 	err := r.Platforms.Walk(ctx, r.reader(repo), &registry.Descriptor{Digest: digest},
 		func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
@@ -56,7 +63,7 @@ func (r *Registry) LookWhole(ctx context.Context, ref catalog.Ref, want string) 
 	case refusal != nil:
 		return digest, refusal, nil
 	}
-	if err = r.CheckPlatforms(ctx, ref.Repository, digest); errors.Is(err, registry.ErrPullRule) {
+	if err = r.CheckPlatforms(ctx, ref, digest); errors.Is(err, registry.ErrPullRule) {
 		return digest, err, nil
 	}
 	return digest, nil, err

@@ -49,16 +49,19 @@ func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error)
 	return digest, err
 }
 
-// Look is Observe that also returns the refusal if a rule forbids to pull the tag.
+// Look is Observe that also returns the refusal if a rule forbids to pull the tag, and that counts: see RulesCount.
 func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
 	d, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
 	switch {
 	case err != nil:
 		return "", nil, unlessMissing(err)
-	case d != nil:
-		return d.GetDigest(), refusal, nil
-	case r.Headquarters:
+	case d == nil && r.Headquarters:
 		return "", nil, refusal
+	case !r.RulesCount(ref):
+		refusal = nil
+	}
+	if d != nil {
+		return d.GetDigest(), refusal, nil
 	}
 	st, err := r.Stored(ref)
 	return st.Base, refusal, err
