@@ -59,7 +59,8 @@ describes plans. If TRACEPARENT is set, for example by a CI pipeline, the promot
 part of that trace.
 
 Exit codes with --wait: 0 succeeded; 1 failed, aborted or rolled back; 3 succeeded, except for
-groups that were offline, skipped or failed; 5 timed out (--timeout), and the rollout continues.`,
+groups that were offline, skipped or failed; 5 timed out (--timeout), and the rollout continues.
+If the images were promoted before, and a site refuses one now or has failed, the exit code is 3.`,
 		Example: `  fanoutctl promote prod/web:2.0 --plan prod.yaml --dry-run
   fanoutctl promote prod/web:2.0 prod/api:2.0 --plan prod.yaml --yes --wait
   fanoutctl promote team/web:2.0 --as stable

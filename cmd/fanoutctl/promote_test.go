@@ -18,6 +18,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 type rolloutsStream = grpc.ServerStreamingServer[adminv1.RolloutsResponse]
@@ -198,6 +199,46 @@ func TestPromote_Nothing(t *testing.T) {
 		r := runCtl(t, append([]string{"--server", server, "promote", "prod/web:2.0", "--yes"}, strings.Fields(args)...)...)
 		if r.code != code || !strings.Contains(r.err, "rollout 7f3a9c has brought these images") || !strings.Contains(r.out, "hq/a") {
 			t.Errorf("%s: %+v", args, r)
+		}
+	}
+}
+
+// TestPromote_NotServed: a promotion that changes nothing names the sites that don't serve its images. It fails only if one
+// of them has failed, and not for an image of the rollout before that it does not name.
+func TestPromote_NotServed(t *testing.T) {
+	refused := &adminv1.SiteRef{State: "failed", Digest: digestA, Reason: "it forbids pulling", Trouble: &treev1.Trouble{Cause: "pull-rule"}}
+	promote, apply := "promote prod/api:live --yes", "release apply --yes -f "+write(t, "shop.yaml", releaseText)
+	for _, tc := range []struct {
+		args, ref string
+		site      *adminv1.SiteRef
+		code      int
+		text      string
+	}{
+		{promote, "prod/api:live", refused, exitPartial, "prod/api:live at a: it forbids pulling"},
+		{promote + " --dry-run", "prod/api:live", refused, exitOK, "prod/api:live at a: it forbids pulling"},
+		{promote, "prod/web:stable", refused, exitOK, "Nothing to do"},
+		{promote, "prod/api:live", &adminv1.SiteRef{State: "waiting"}, exitOK, "prod/api:live at a: waiting"},
+		{promote, "prod/api:live", &adminv1.SiteRef{State: "held", Digest: digestA}, exitOK, "Nothing to do"},
+		{apply, "prod/web:stable", refused, exitOK, "prod/web:stable at a: it forbids pulling"},
+		{apply + " --wait", "prod/web:stable", refused, exitPartial, "prod/web:stable at a: it forbids pulling"},
+	} {
+		server := onSocket(t, &fake{
+			start: func(*adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+				return &adminv1.StartRolloutResponse{Rollout: ofRelease(t, "succeeded", ""), Existing: true,
+					Versions: []*adminv1.VersionChange{{Ref: "prod/api:live", To: &adminv1.ImageVersion{Digest: digestA}}}}, nil
+			},
+			where: func(r *adminv1.WhereRequest, s grpc.ServerStreamingServer[adminv1.WhereResponse]) error {
+				site := &adminv1.SiteRef{State: "delivered", Digest: digestA}
+				if r.GetRef() == tc.ref {
+					site = proto.CloneOf(tc.site)
+				}
+				site.Site, site.Group = "a", "hq/a"
+				return s.Send(&adminv1.WhereResponse{Sites: []*adminv1.SiteRef{site}})
+			},
+		})
+		r := runCtl(t, append([]string{"--server", server}, strings.Fields(tc.args)...)...)
+		if r.code != tc.code || !strings.Contains(r.err, tc.text) || strings.Contains(r.err, "Nothing to do") != (tc.text == "Nothing to do") {
+			t.Errorf("%s, %s %s: %+v", tc.args, tc.ref, tc.site.GetState(), r)
 		}
 	}
 }

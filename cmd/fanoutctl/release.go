@@ -112,16 +112,21 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
 	x := r.GetRollout()
 	if p.req.GetRelease() == nil { // an ordinary promotion
-		fmt.Fprintf(a.stderr, "Nothing to do: rollout %s has brought these images.\n", screen.Clean(x.GetId()))
+		unserved, failure := askUnserved(ctx, c, x, r.GetVersions())
+		fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(x.GetId())+" has brought these images."))
 		now := time.Now()
 		doc := view.PromotionOf(r, p.req.GetDryRun(), &now)
-		if err := a.print(doc); err != nil || !p.wait || p.req.GetDryRun() {
+		if err := a.print(doc); err != nil || p.req.GetDryRun() {
 			return err
+		}
+		if failure != nil || !p.wait {
+			return failure
 		}
 		return rolloutVerdict(doc.Rollout) // some groups may still be away
 	}
 	name, id := screen.Clean(x.GetRelease().GetName()+" "+x.GetRelease().GetVersion()), screen.Clean(x.GetId())
 	wait := p.wait && !p.req.GetDryRun()
+	var failure error
 	switch {
 	case !catalog.Ended(x):
 		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, underWay(x.GetPhase(), id))
@@ -129,7 +134,9 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 			return a.follow(ctx, c, x.GetId(), false)
 		}
 	case x.GetPhase() == catalog.RolloutSucceeded:
-		text := fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id)
+		var text string
+		text, failure = askUnserved(ctx, c, x, nil)
+		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
 		if left := view.LeftOut(x); len(left) > 0 {
 			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s", name, id, screen.Clean(strings.Join(left, ", ")),
 				releaseAgain)
@@ -149,7 +156,7 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 			hint: "To release the same file again, add --again."}
 	}
 	if wait {
-		return rolloutVerdict(doc.Rollout)
+		return cmp.Or(failure, rolloutVerdict(doc.Rollout))
 	}
 	return nil
 }

@@ -241,7 +241,8 @@ func testPromoteUnchanged(t *testing.T) {
 		}
 	}
 	all := start("prod/web:1", "prod/pay:1")
-	if !all.GetExisting() || all.GetRollout().GetId() != bank.GetId() {
+	if !all.GetExisting() || all.GetRollout().GetId() != bank.GetId() ||
+		len(all.GetVersions()) != 2 || all.GetVersions()[0].GetRef() != "prod/web:1" {
 		t.Errorf("what two rollouts brought: %v", all)
 	}
 	if _, err := hq.s.SteerRollout(t.Context(), &adminv1.SteerRolloutRequest{Id: first.GetRollout().GetId(), Verb: catalog.SteerRollback}); err == nil ||

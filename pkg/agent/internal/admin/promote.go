@@ -63,7 +63,9 @@ func (s *Server) startRollout(
 	}
 	items, unchanged, before := plans.Changing(p, items, req.GetRelease())
 	if before != nil {
-		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true}, nil
+		// The versions name what was asked for, since before may have more refs, or fewer.
+		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
+		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked)}, nil
 	}
 	ends := plans.Ends(req, items)
 	for _, r := range ends {

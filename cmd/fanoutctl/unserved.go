@@ -1,0 +1,69 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// askUnserved asks the sites of a rollout that has succeeded whether they still serve some images; without any, all of
+// its own. text names those that don't, and is empty if there are none. failure is set if one of them has failed.
+func askUnserved(
+	ctx context.Context, c *client.Client, x *catalogv1.Rollout, images []*adminv1.VersionChange,
+) (text string, failure error) {
+	const atOnce, mostLines = 8, 10
+	if len(images) == 0 {
+		for _, it := range slices.Concat(x.GetItems(), x.GetUnchanged()) {
+			images = append(images, &adminv1.VersionChange{Ref: it.GetRepository() + ":" + it.GetTag(),
+				To: &adminv1.ImageVersion{Digest: it.GetTarget().GetDigest()}})
+		}
+	}
+	answers := make([]*[]view.Site, len(images))
+	var g errgroup.Group
+	g.SetLimit(atOnce)
+	for i, image := range images {
+		g.Go(func() error {
+			answers[i] = askWhere(ctx, c, image.GetRef())
+			return nil
+		})
+	}
+	_ = g.Wait() // what can't be asked is left out
+	var failed, others []string
+	for i, image := range images {
+		for _, s := range *cmp.Or(answers[i], new([]view.Site)) {
+			state, refused := states.Ref(s.State), s.Cause == "pull-rule"
+			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
+				!slices.ContainsFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
+				continue
+			}
+			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), s.Site, cmp.Or(s.Reason, s.State)))
+			if state != states.Failed && !refused {
+				others = append(others, line)
+				continue
+			}
+			failed = append(failed, line)
+			failure = &exitError{code: exitPartial, text: "not all sites serve the images of rollout " + screen.Clean(x.GetId()),
+				hint: "To see what to do, run: fanoutctl where " + screen.Clean(image.GetRef())}
+		}
+	}
+	lines := slices.Concat(failed, others)
+	if len(lines) == 0 {
+		return "", nil
+	}
+	if more := len(lines) - mostLines; more > 0 {
+		lines = append(lines[:mostLines], fmt.Sprintf("and %d more", more))
+	}
+	return fmt.Sprintf("No rollout starts: rollout %s has brought these images. But some sites are not seen to serve them now:\n  %s",
+		screen.Clean(x.GetId()), strings.Join(lines, "\n  ")), failure
+}
