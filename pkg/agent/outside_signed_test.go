@@ -33,10 +33,10 @@ func TestDeliveredWithItsSignature(t *testing.T) {
 			done <- err
 		}()
 		gd.shows("app/web:1", digest)
-		hq.where("app/web:1", "gd", inState("failed", "not its signature "+tag))
+		hq.where("app/web:1", "gd", inState("failed", "its signature "+tag+" is missing"))
 		why, err := ask[view.Why](hq, "why?ref=app/web:1&site=gd")
 		must(t, err)
-		must(t, says(why.Answer, "not its signature "+tag))
+		must(t, says(why.Answer, "its signature "+tag+" is missing"))
 		if len(done) > 0 {
 			t.Fatal("publish --wait has ended without the signature: ", <-done)
 		}
@@ -45,6 +45,6 @@ func TestDeliveredWithItsSignature(t *testing.T) {
 		gd.shows("app/web:"+tag, signature.Manifest.Digest)
 
 		gd.faulty.RemoveManifest("app/web", signature.Manifest.Digest)
-		hq.where("app/web:1", "gd", inState("accepted", "not its signature "+tag))
+		hq.where("app/web:1", "gd", inState("accepted", "its signature "+tag+" is missing"))
 	})
 }

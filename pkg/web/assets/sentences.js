@@ -304,7 +304,6 @@ const zh = [
   ["once", "1 次"],
   ["%s times", "{0} 次"],
   ["it is queued there", "正在那里排队"],
-  ["the image is there, but not its signature %s: %s", "镜像已在那里，但其签名 {0} 不在：{1}"],
   ["its record has not reached %s, which is unreachable since %s", "其记录尚未到达 {0}，该处自 {1} 起失联"],
   ["it is not known whether its record has reached %s", "不知道其记录是否已到达 {0}"],
   ["its record is on the way to %s, which is at revision %s of %s", "其记录正在传往 {0}，那里为修订 {1}，应为 {2}"],

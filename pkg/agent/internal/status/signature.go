@@ -21,7 +21,7 @@ func withoutSignature(image, signature Verdict) *treev1.PendingRef {
 		return nil
 	}
 	s := signature.SiteRef()
-	text := fmt.Sprintf("the image is there, but not its signature %s: %s", signature.record.GetTag(),
+	text := fmt.Sprintf("its signature %s is missing: %s", signature.record.GetTag(),
 		cmp.Or(s.GetTrouble().GetSummary(), s.GetReason(), "it is queued there"))
 	return &treev1.PendingRef{
 		State: s.GetState(), Revision: image.record.GetRevision(), Digest: image.Digest, Reason: text, Since: s.GetSince(),
