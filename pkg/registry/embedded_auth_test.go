@@ -144,7 +144,8 @@ func TestEmbedded_Auth(t *testing.T) {
 			"right password": "pull push", "user certificate": "pull push"}},
 		{"passwords and anonymous pulls", registry.EmbeddedAuth{Htpasswd: file, AnonymousPull: true}, map[string]string{
 			"right password": "pull push", "user certificate": "pull push",
-			"no login": "pull", "site certificate": "pull", "foreign certificate": "pull"}},
+			"no login": "pull", "site certificate": "pull", "foreign certificate": "pull",
+			"wrong password": "pull", "unknown user": "pull"}},
 		{"anonymous pulls", registry.EmbeddedAuth{AnonymousPull: true}, map[string]string{
 			"user certificate": "pull push", "no login": "pull", "site certificate": "pull",
 			"foreign certificate": "pull", "right password": "pull", "wrong password": "pull", "unknown user": "pull"}},
@@ -170,6 +171,42 @@ func TestEmbedded_Auth(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestEmbedded_UnknownLogin: a login that is meant for another registry counts as none, but only for pulls.
+func TestEmbedded_UnknownLogin(t *testing.T) {
+	t.Parallel()
+	file := users(t, filepath.Join(t.TempDir(), "users"), "alice", "secret")
+	e := embedded(t, registry.EmbeddedConfig{Auth: &registry.EmbeddedAuth{Htpasswd: file, AnonymousPull: true}})
+	const wrong, pull = "Basic YWxpY2U6bmV4dA==", "scope=repository:app/web:pull" // alice:next
+	for _, tt := range []struct {
+		method, path, authorization, form string
+		status                            int
+	}{
+		{"GET", "/v2/app/web/manifests/1", wrong, "", 404},
+		{"GET", "/v2/app/web/manifests/1", "Bearer foreign", "", 404},
+		{"GET", "/token?" + pull, wrong, "", 200},
+		{"POST", "/token", "", "grant_type=password&username=alice&password=next&" + pull, 200},
+		{"POST", "/token", "", "grant_type=refresh_token&refresh_token=x&" + pull + "+repository:b:pull", 200},
+		{"GET", "/v2/", wrong, "", 401},
+		{"GET", "/token?account=alice", wrong, "", 401},
+		{"GET", "/token?" + pull + "&scope=repository:b:push,pull", wrong, "", 401},
+		{"POST", "/token", "", "grant_type=password&username=alice&password=next&" + pull + ",push", 405},
+		{"POST", "/v2/app/web/blobs/uploads/", wrong, "", 401},
+		{"DELETE", "/v2/app/web/manifests/1", "Bearer anonymous", "", 401},
+	} {
+		req, err := http.NewRequestWithContext(t.Context(), tt.method, e.URL()+tt.path, strings.NewReader(tt.form))
+		must(t, err)
+		req.Header.Set("Authorization", tt.authorization)
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		resp, err := http.DefaultClient.Do(req)
+		must(t, err)
+		body, err := io.ReadAll(resp.Body)
+		must(t, errors.Join(err, resp.Body.Close()))
+		if resp.StatusCode != tt.status || tt.status == 200 && !strings.Contains(string(body), `"access_token":"anonymous"`) {
+			t.Errorf("%+v: %s: %s", tt, resp.Status, body)
+		}
 	}
 }
 

@@ -78,6 +78,10 @@ func (g *gate) givesTokens() bool { return g.users != nil && g.AnonymousPull }
 
 // check returns why a request is not allowed.
 func (g *gate) check(r *http.Request) error {
+	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
+	if g.AnonymousPull && !isPush(r) && repositoryOf(r) != "" && r.Header.Get("Authorization") != "" {
+		return nil
+	}
 	user, anonymous, err := g.login(r)
 	if user || err != nil {
 		return err

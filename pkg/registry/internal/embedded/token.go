@@ -6,6 +6,8 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"net/http"
+	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,6 +20,8 @@ const (
 	tokenLife = 15 * time.Minute
 	// anonymousToken is given without a password, and is as good as none.
 	anonymousToken = "anonymous"
+	// maxTokenRequest is the limit for the body of an OAuth request, in bytes.
+	maxTokenRequest = 64 << 10
 )
 
 // tokens signs tokens of users. The key comes from the registry's storage, so a token is also valid at other
@@ -60,21 +64,32 @@ func (t tokens) valid(token string, stampOf func(user string) ([]byte, bool)) bo
 	return err == nil && time.Now().Before(time.Unix(until, 0))
 }
 
-// serveToken gives a user a token for the password, and everybody else one for pulls.
+// onlyPulls reports whether a token is requested for pulls and nothing else. "docker login" names no scope.
+func onlyPulls(form url.Values) bool {
+	scopes := strings.Fields(strings.Join(form["scope"], " "))
+	return len(scopes) > 0 && !slices.ContainsFunc(scopes, func(s string) bool { return !strings.HasSuffix(s, ":pull") })
+}
+
+// serveToken gives a user a token for the password, and everybody else one for pulls. It refuses a wrong login,
+// unless the client only wants to pull.
 func (g *gate) serveToken(w http.ResponseWriter, r *http.Request) {
-	if r.Method != http.MethodGet { // clients that try POST first continue with GET
+	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequest)
+	_ = r.ParseForm() // what can't be read counts as missing
+	// An OAuth client that wants more than pulls continues with GET.
+	if r.Method != http.MethodGet && (r.Method != http.MethodPost || !onlyPulls(r.Form)) {
 		w.Header().Set("Allow", http.MethodGet)
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return
 	}
 	token, now := anonymousToken, time.Now()
 	if name, password, ok := r.BasicAuth(); ok {
-		if _, _, err := g.verify(r, name, password); err != nil {
+		if _, _, err := g.verify(r, name, password); err == nil {
+			stamp, _ := g.users.Get().Stamp(name)
+			token = g.tokens.give(name, stamp, now)
+		} else if !onlyPulls(r.Form) {
 			g.refuse(w, r, err)
 			return
 		}
-		stamp, _ := g.users.Get().Stamp(name)
-		token = g.tokens.give(name, stamp, now)
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
