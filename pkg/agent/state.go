@@ -141,6 +141,7 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) error {
 		Keep: collection.Keep, Forget: a.Store.ForgetAll, // the store has the registry's names
 		Private:      a.Names.Rules.Name(registry.HeldRepository),
 		KeepPrevious: func() time.Duration { return a.desired.Catalog().HoldTime() },
+		WhyMissing:   func(name, tag string) string { return a.overview.WhyMissing(a.Names, name, tag) },
 		Collected:    func(c registry.Collection, err error) { count(a.Events, c, err) },
 		Notify:       func(ctx context.Context, body []byte) error { return a.hooked(ctx, registry.ParseDistribution, body) },
 	})

@@ -44,6 +44,9 @@ type EmbeddedConfig struct {
 	// Private, if set, is a repository that only clients of Embedded.Client can see and use. Other clients then
 	// also don't see hold tags in the lists of other repositories.
 	Private string
+	// WhyMissing, if set, returns why the registry lacks a tag, in one line, or "". Every client that may pull from
+	// the repository gets that text in its error. It must not block.
+	WhyMissing func(repo, tag string) string
 	// Forget, if set, is called before content of a repository is removed. If it fails, the collection ends.
 	Forget func(repo string, digests ...string) error
 	// Collected, if set, is called with the result of each collection.
@@ -65,7 +68,7 @@ type EmbeddedAuth struct {
 	// Htpasswd is a file with users and bcrypt hashes, as "htpasswd -B" writes it. They may do everything. The
 	// file is read again when it changes. Empty: there are no such users.
 	Htpasswd string
-	// AnonymousPull allows pulls without a login.
+	// AnonymousPull allows pulls without a login, and with a wrong one.
 	AnonymousPull bool
 	// Certificate, if set, decides about clients that show a certificate instead of a password. It must verify
 	// the certificate, and returns nil if the client may pull from a repository, or push and delete there. The
@@ -103,7 +106,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener,
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
-		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private,
+		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing,
 		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
 	}
 	if cfg.Auth != nil {

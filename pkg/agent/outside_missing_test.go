@@ -1,0 +1,45 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// TestPull_WhyMissing: the error of a pull says why the site lacks the tag, and nothing else.
+func TestPull_WhyMissing(t *testing.T) { outside(t, testPullWhyMissing) }
+
+func testPullWhyMissing(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd",
+		extra: "subscribe: {repositories: [prod/**, app/**], tags: {exclude: ['*-arm']}}\nlimits: {download: 100kbps}\n"})
+	hq, gd := sites["hq-a"], sites["gd-a"]
+	hq.stage()
+	for _, ref := range []string{"secret/web:1", "app/web:1-arm", "prod/web:1"} {
+		hq.push(ref, image(100, 1))
+	}
+	hq.where("prod/web:1", "gd-a", inState("held"))
+	hq.push("app/web:1", image(4*mib, 1))
+	for ref, want := range map[string]string{
+		"secret/web:1":  "gd-a is not subscribed to a repository of this name",
+		"secret/none:1": "gd-a is not subscribed to a repository of this name",
+		"app/web:1-arm": "gd-a is not subscribed to this tag",
+		"app/web:9-arm": "gd-a is not subscribed to this tag",
+		"prod/web:1":    "waiting for its wave",
+		"app/web:1":     "on its way",
+		"app/web:typo":  "",
+	} {
+		repo, tag, _ := strings.Cut(ref, ":")
+		eventually(t, ref, func() error {
+			_, err := gd.registry.Manifest(t.Context(), repo, tag)
+			text := fmt.Sprint(err)
+			if !errors.Is(err, registry.ErrNotFound) || strings.Contains(text, "sha256") ||
+				strings.Contains(text, "fanout site") != (want != "") {
+				return errors.New(text)
+			}
+			return says(text, want)
+		})
+	}
+}
