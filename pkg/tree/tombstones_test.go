@@ -175,6 +175,10 @@ func TestTombstones_Bounded(t *testing.T) {
 
 	later := time.Now().Add(tree.TombstoneAge + time.Hour)
 	gd.kill()
+	// The province's last report may still be on its way, and says that it has passed all tombstones.
+	until(t, "headquarters misses the province", func() bool {
+		return groupOf(hq.node.Health(), "hq/gd").GetState() == "unreachable"
+	})
 	until(t, "all wait for the province alone", func() bool {
 		hq.applied(last)
 		return hq.node.PruneAt(later, 10) == nil && hq.node.PruneAt(later, 3) != nil
