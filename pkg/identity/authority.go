@@ -18,6 +18,8 @@ import (
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
+
+	"github.com/fanout-io/fanout/internal/hosts"
 )
 
 const (
@@ -74,11 +76,15 @@ func (a *Authority) Certificates() []*x509.Certificate { return slices.Clone(a.a
 // Issue signs a certificate for a key, as of a time, and returns it with those that connect it to a trusted
 // one. It ends with the authority at the latest.
 func (a *Authority) Issue(id ID, key crypto.PublicKey, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
-	until := at.Add(ttl)
-	if until.After(a.cert.NotAfter) {
-		until = a.cert.NotAfter
-	}
-	der, err := sign(a.authority, id, IssueOptions{}, key, at, until)
+	return a.IssueWithHosts(id, nil, key, at, ttl)
+}
+
+// IssueWithHosts is Issue for a certificate that also has host names or IP addresses.
+func (a *Authority) IssueWithHosts(
+	id ID, list []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
+) ([]*x509.Certificate, error) {
+	names, ips := hosts.Split(list)
+	der, err := sign(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, at, at.Add(ttl))
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
 	}

@@ -2,6 +2,7 @@ package identity
 
 import (
 	"bytes"
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -90,6 +91,8 @@ func InitCA(dir, trustDomain string) error {
 	return nil
 }
 
+// caTemplate describes an authority. It does not limit the length of chains: a cluster's nodes keep the authority with
+// which they were set up, and must accept those that follow it.
 func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial(now)
 	if err != nil {
@@ -103,7 +106,6 @@ func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, erro
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
-		MaxPathLenZero:        true,
 		URIs:                  []*url.URL{td.ID().URL()},
 	}, nil
 }
@@ -297,30 +299,29 @@ func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, now, notAf
 	if err != nil {
 		return nil, err
 	}
-	serial, err := newSerial(now)
-	if err != nil {
+	return signLeaf(ca, &x509.Certificate{
+		Subject:     pkix.Name{CommonName: cmp.Or(id.Site, id.User)},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		URIs:        []*url.URL{u},
+		DNSNames:    o.DNS,
+		IPAddresses: o.IPs,
+	}, pub, now, notAfter)
+}
+
+// signLeaf completes and signs a certificate. It is valid only while the authority is.
+func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, now, notAfter time.Time) (der []byte, err error) {
+	if c.SerialNumber, err = newSerial(now); err != nil {
 		return nil, err
 	}
-	notBefore := now.Add(-backdate)
-	if notBefore.Before(ca.cert.NotBefore) {
-		notBefore = ca.cert.NotBefore
+	c.NotBefore, c.NotAfter = now.Add(-backdate), notAfter
+	if c.NotBefore.Before(ca.cert.NotBefore) {
+		c.NotBefore = ca.cert.NotBefore
 	}
-	name := id.Site
-	if name == "" {
-		name = id.User
+	if c.NotAfter.After(ca.cert.NotAfter) {
+		c.NotAfter = ca.cert.NotAfter
 	}
-	return x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		SerialNumber:          serial,
-		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             notBefore,
-		NotAfter:              notAfter,
-		KeyUsage:              x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		BasicConstraintsValid: true,
-		URIs:                  []*url.URL{u},
-		DNSNames:              o.DNS,
-		IPAddresses:           o.IPs,
-	}, ca.cert, pub, ca.key)
+	c.KeyUsage, c.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
+	return x509.CreateCertificate(rand.Reader, c, ca.cert, pub, ca.key)
 }
 
 func newKey() (*ecdsa.PrivateKey, []byte, error) {

@@ -55,6 +55,7 @@ type Source struct {
 // loaded is immutable.
 type loaded struct {
 	cert     tls.Certificate
+	registry *tls.Certificate // nil: the registry has no certificate of its own
 	id       ID
 	td       spiffeid.TrustDomain
 	bundle   *x509bundle.Bundle
@@ -255,6 +256,9 @@ func (s *Source) reload() (changed bool, err error) {
 	s.seen, s.retry = seen, racy || err != nil
 	if err != nil {
 		return false, err
+	}
+	if content, err := readPEM("certificate", s.files.Cert+registrySuffix); err == nil { // else a renewal brings it
+		next.registry = next.forRegistry(content)
 	}
 	changed = s.cur == nil || !next.cert.Leaf.Equal(s.cur.cert.Leaf) || !next.bundle.Equal(s.cur.bundle)
 	s.cur, s.lastError = next, ""
