@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/discover"
 	"github.com/fanout-io/fanout/internal/service"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/internal/shell"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -65,6 +66,7 @@ func (n *newcomer) flags(cmd *cobra.Command) {
 	f.StringVar(&s.Registry.Username, "registry-username", "", "account at the registry")
 	f.StringVar(&s.Registry.PasswordFile, "registry-password-file", "", "file with the password of the account")
 	f.StringVar(&s.Registry.CAFile, "registry-ca-file", "", "authority of the registry's certificate, if this machine does not trust it")
+	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, "name or IP address under which the agent's own registry serves this network; the token must have it")
 	f.StringVar(&n.settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&n.noStart, "no-start", false, "do not run the agent, but print how to start it")
 	f.BoolVar(&n.service, "service", false, "run the agent as a service of systemd, instead of here")
@@ -78,15 +80,8 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 	if _, err := newLogger(io.Discard, n.level); err != nil {
 		return err
 	}
-	if n.Token, err = join.ParseToken(n.token); err != nil {
+	if err := n.ParseFlags(n.token, n.sums); err != nil {
 		return err
-	}
-	for _, text := range n.sums {
-		sum, err := join.ParseChecksum(text)
-		if err != nil {
-			return err
-		}
-		n.Authorities = append(n.Authorities, sum)
 	}
 	s := &n.Site
 	if s.Host != "" && !config.ValidHost(s.Host) {
@@ -168,6 +163,9 @@ func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd) (string
 	file, err := n.Enroll(ctx)
 	if err == nil && missing == nil {
 		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join anew, remove that file first.\n", file)
+	}
+	if cfg, bad := load(file, nil); err == nil && bad == nil && serving.Clients(cfg) != "" {
+		n.Found("Registry: " + serving.Clients(cfg))
 	}
 	return file, err
 }

@@ -96,6 +96,8 @@ var Methods = map[string]Method{
 	adminService + "Unused":    {Agents: Members | Above, Verb: View},
 	adminService + "Verify":    {Agents: Members | Above, Verb: View, VerbOf: verifyVerb},
 
+	adminService + "RegistryAuthority": {Agents: Members | Above, Verb: View},
+
 	adminService + "Publish":          {Agents: Members, Verb: Publish},
 	adminService + "Unpublish":        {Agents: Members, Verb: Publish},
 	adminService + "Purge":            {Agents: Members, Verb: Publish},
@@ -114,7 +116,7 @@ var Methods = map[string]Method{
 	adminService + "ForgetGroup":  {Agents: Members | Above, Verb: Operate},
 	adminService + "AcceptEpoch":  {Agents: Members, Verb: Operate},
 	adminService + "Revoke":       {Agents: Members, Verb: Operate, VerbOf: revokeVerb},
-	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: newSiteVerb},
+	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: tokenVerb},
 	adminService + "TakeOver":     {Agents: Members, Verb: Administer},
 	adminService + "Tokens":       {Agents: Members, Verb: View},
 	adminService + "DeleteToken":  {Agents: Members, Verb: Operate},
@@ -156,6 +158,14 @@ func newSiteVerb(request any) Verb {
 		return Administer
 	}
 	return Operate
+}
+
+// tokenVerb: the token of a user gives all roles of that name.
+func tokenVerb(request any) Verb {
+	if r, ok := request.(interface{ GetUser() string }); ok && r.GetUser() != "" {
+		return Administer
+	}
+	return newSiteVerb(request)
 }
 
 // allowVerb: the subscription of a group is up to those who operate it.

@@ -108,13 +108,13 @@ func (s *joined) start() {
 }
 
 // token makes a token, and returns how a site joins with it.
-func (f *issuing) token(group, site string, valid time.Duration) *enroll.Enrollment {
+func (f *issuing) token(group, site string, valid time.Duration, hosts ...string) *enroll.Enrollment {
 	f.t.Helper()
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
 	waitFor(f.t, "a token for "+site, func() (err error) {
 		r, err = (&admin.Server{Parts: f.hq.admin, Local: true}).CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{
-			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid)})
+			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid), RegistryHosts: hosts})
 		return err
 	})
 	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),

@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -68,6 +69,7 @@ func (a *Agent) treeConfig() tree.Config {
 	tc := setup.ConfiguredTree(c)
 	tc.Incarnation, tc.Version, tc.Trust = a.Store.Incarnation(), a.Version, a.trust
 	tc.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
+	tc.RegistryURLs = serving.URLs(c)
 	tc.Dial, tc.DialTunnel = a.Peers.Conn, a.Peers.Tunnel
 	tc.AuthorizePeer = func(ctx context.Context, group, site string) error {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)

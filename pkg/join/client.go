@@ -92,13 +92,14 @@ func untrusted(err error) bool {
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
-	res, _, err := apply(ctx, dial, addrs, sums, group, req)
+	res, _, err := apply(ctx, dial, addrs, sums, Related(group), req)
 	return res, err
 }
 
 // apply is Apply, and also returns who has answered.
 func apply(
-	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
+	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, accept func(identity.ID) error,
+	req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, contact, error) {
 	var errs []error
 	foreign := 0
@@ -106,7 +107,7 @@ func apply(
 		var agent atomic.Pointer[identity.ID]
 		allow := func(id identity.ID) error {
 			agent.Store(&id)
-			return Related(group)(id)
+			return accept(id)
 		}
 		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, allow),
 			func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {

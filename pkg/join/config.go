@@ -3,6 +3,7 @@ package join
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/hosts"
 	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/internal/shell"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -70,8 +72,11 @@ type Site struct {
 	fallbackParents []string
 	// Members are the raft addresses of the group's members by name, including this one; nil: it is alone.
 	Members map[string]string
-	// Registry of the site. Without a type, the agent has one of its own, for this machine only.
+	// Registry of the site. Without a type, the agent has one of its own.
 	Registry config.Registry
+	// RegistryHosts are the names and IP addresses under which the agent's own registry serves its network. The
+	// certificate must have them.
+	RegistryHosts []string
 	// Settings of the group; nil means the defaults.
 	Settings *catalogv1.GroupSettings
 	// Trust is the file of the public root key in Dir, if the site applies only signed records.
@@ -147,6 +152,9 @@ type entry struct {
 
 // Config returns the configuration file.
 func (s *Site) Config() ([]byte, error) {
+	if err := s.checkHosts(); err != nil {
+		return nil, err
+	}
 	members := s.Members
 	if members == nil {
 		members = map[string]string{s.Name: s.RaftAddress()}
@@ -251,6 +259,9 @@ func (s *Site) RegistryAddress() string {
 		return s.Registry.URL
 	}
 	host, port, err := net.SplitHostPort(s.registryListen())
+	if len(s.RegistryHosts) > 0 {
+		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], port), ":443")
+	}
 	if ip := net.ParseIP(host); err == nil && (host == "" || ip != nil && ip.IsUnspecified()) { // it listens on all addresses
 		return net.JoinHostPort(s.local(), port)
 	}
@@ -262,7 +273,22 @@ func (s *Site) embedded() bool { return s.Registry.Type == "" || s.Registry.Type
 
 // registryListen returns the address on which the agent's own registry listens.
 func (s *Site) registryListen() string {
-	return cmp.Or(s.Registry.Listen, net.JoinHostPort(s.local(), RegistryPort))
+	host := s.local()
+	if slices.ContainsFunc(s.RegistryHosts, hosts.Remote) {
+		host = "0.0.0.0" // and IPv6; the nodes may be in another network than the other agents
+	}
+	return cmp.Or(s.Registry.Listen, net.JoinHostPort(host, RegistryPort))
+}
+
+// checkHosts checks RegistryHosts, and spells them as certificates do.
+func (s *Site) checkHosts() (err error) {
+	if len(s.RegistryHosts) > 0 && !s.embedded() {
+		return errors.New("--registry-host is only for the agent's own registry, and this site has another one or none; leave it out")
+	}
+	if s.RegistryHosts, err = hosts.Parse(s.RegistryHosts); err != nil {
+		return fmt.Errorf("--registry-host: %w", err)
+	}
+	return nil
 }
 
 func (s *Site) registry() []entry {
@@ -271,6 +297,13 @@ func (s *Site) registry() []entry {
 		out := []entry{{"type", "embedded"}, {"listen", s.registryListen()}}
 		if r.Data != "" {
 			out = append(out, entry{"data", r.Data})
+		}
+		if len(s.RegistryHosts) > 0 {
+			auth := []entry{{"anonymousPull", true}}
+			if r.Auth.Htpasswd != "" {
+				auth = append(auth, entry{"htpasswd", r.Auth.Htpasswd})
+			}
+			out = append(out, entry{"auth", auth})
 		}
 		return out
 	}

@@ -1,12 +1,8 @@
 package join
 
 import (
-	"bytes"
 	"context"
 	"crypto"
-	"crypto/ecdsa"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -51,6 +47,21 @@ type Enrollment struct {
 	Found func(string)
 }
 
+// ParseFlags sets Token and Authorities from the line that 'fanoutctl token create' printed.
+func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) {
+	if e.Token, err = ParseToken(token); err != nil {
+		return err
+	}
+	for _, text := range authorities {
+		sum, err := ParseChecksum(text)
+		if err != nil {
+			return err
+		}
+		e.Authorities = append(e.Authorities, sum)
+	}
+	return nil
+}
+
 // Enroll gets a certificate for a new site and writes its configuration, whose path it returns. The private key
 // never leaves the machine. After an interruption it continues where it was. It overwrites no file, and does
 // nothing if the site has its configuration already.
@@ -63,13 +74,19 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	if done, err := e.joined(file); done || err != nil {
 		return file, err
 	}
+	if err := s.checkHosts(); err != nil {
+		return "", err
+	}
 	if e.Addresses, err = withPorts(e.Addresses); err != nil {
 		return "", err
 	}
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return "", err
 	}
-	key, err := e.key()
+	if err := checkDir(s.Dir, identity.ID{Group: s.Group, Site: s.Name}); err != nil {
+		return "", fmt.Errorf("%w; choose another directory with --dir", err)
+	}
+	key, err := identity.OwnKey(filepath.Join(s.Dir, identity.KeyFile))
 	if err != nil {
 		return "", err
 	}
@@ -93,7 +110,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	}
 	var joined contact
 	res, err := again(ctx, e, func(ctx context.Context) (res *joinv1.JoinResponse, err error) {
-		res, joined, err = apply(ctx, e.Dial, e.Addresses, e.Authorities, s.Group, req)
+		res, joined, err = apply(ctx, e.Dial, e.Addresses, e.Authorities, Related(s.Group), req)
 		return res, err
 	})
 	if err != nil {
@@ -128,25 +145,6 @@ func (e *Enrollment) lookup(name string) (string, bool) {
 		return "", false
 	}
 	return e.Lookup(name)
-}
-
-// key returns the private key of the site, which is created once. The directory may not have another identity.
-func (e *Enrollment) key() (*ecdsa.PrivateKey, error) {
-	data, err := bounded.ReadFile(filepath.Join(e.Site.Dir, identity.CertFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	if block, _ := pem.Decode(data); block != nil {
-		cert, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, err
-		}
-		if id, _, err := identity.CertID(cert); err != nil || id != (identity.ID{Group: e.Site.Group, Site: e.Site.Name}) {
-			return nil, fmt.Errorf("%s has the certificate of %s, which is not overwritten; choose another directory with --dir",
-				e.Site.Dir, id)
-		}
-	}
-	return identity.OwnKey(filepath.Join(e.Site.Dir, identity.KeyFile))
 }
 
 // ownAddress returns the address from which this machine reaches the first agent that answers.
@@ -206,33 +204,24 @@ func again[T any](ctx context.Context, e *Enrollment, ask func(context.Context) 
 // write checks an answer, and writes the certificate and the configuration, which comes last.
 func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinResponse) error {
 	s := &e.Site
-	chain, err := ParseChain(res.GetChain())
+	cert, err := e.verify(res, identity.ID{Group: s.Group, Site: s.Name}, key)
 	if err != nil {
-		return fmt.Errorf("reading the certificate: %w", err)
+		return err
 	}
-	told, err := ParseChain(res.GetAuthorities())
-	if err != nil {
-		return fmt.Errorf("reading the authorities: %w", err)
+	for _, host := range s.RegistryHosts {
+		if cert.chain[0].VerifyHostname(host) != nil {
+			return fmt.Errorf("headquarters did not give %s to this site; create its token with --registry-host %[1]s, "+
+				"after all agents of headquarters are upgraded", host)
+		}
 	}
-	// The answer came through other agents: it counts only if an authority that the token names has signed it.
-	id, td, err := identity.VerifyPinned(append(slices.Clone(chain), told...), e.Authorities)
-	if err != nil {
-		return fmt.Errorf("the certificate in the answer can't be used: %w", err)
-	}
-	if want := (identity.ID{Group: s.Group, Site: s.Name}); id != want {
-		return fmt.Errorf("the certificate in the answer is for %s, not for %s", id, want)
-	}
-	if own, ok := key.Public().(*ecdsa.PublicKey); !ok || !own.Equal(chain[0].PublicKey) {
-		return errors.New("the certificate in the answer is for another key")
-	}
-	s.TrustDomain, s.Members, s.Settings = td, res.GetMembers(), res.GetSettings()
+	s.TrustDomain, s.Members, s.Settings = cert.trustDomain, res.GetMembers(), res.GetSettings()
 	s.Checks = res.GetRolloutChecks()
 	if s.Group == grouppath.Headquarters(s.Group) {
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
 		s.Lifetime = res.GetCertificateLifetime().AsDuration()
 	}
 	if root := res.GetTrustRoot(); len(root) > 0 {
-		if err := identity.VerifySigned(append(slices.Clone(chain), told...), root, res.GetTrustSignature()); err != nil {
+		if err := identity.VerifySigned(slices.Concat(cert.chain, cert.told), root, res.GetTrustSignature()); err != nil {
 			return fmt.Errorf("the root key for signed records: %w", err)
 		}
 		s.Trust = TrustRootFile
@@ -254,16 +243,8 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 	if err != nil {
 		return err
 	}
-	trusted := identity.Adopt(told, slices.DeleteFunc(slices.Clone(told), func(c *x509.Certificate) bool {
-		return !slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(c)) })
-	}))
-	for _, f := range []struct {
-		name string
-		data []byte
-	}{{identity.CACertFile, identity.EncodePEM(trusted)}, {identity.CertFile, identity.EncodePEM(chain)}} {
-		if err := atomicfile.Replace(filepath.Join(s.Dir, f.name), f.data, 0o600); err != nil {
-			return err
-		}
+	if err := cert.write(s.Dir); err != nil {
+		return err
 	}
 	return atomicfile.Create(file, text, 0o600)
 }

@@ -51,6 +51,7 @@ func (s *Site) ReadSettings(file string) error {
 	r.CAFile = cmp.Or(r.CAFile, known.Registry.CAFile)
 	r.Listen = cmp.Or(r.Listen, known.Registry.Listen)
 	r.Data = cmp.Or(r.Data, known.Registry.Data)
+	r.Auth = cmp.Or(r.Auth, known.Registry.Auth)
 	s.Extra = data
 	return nil
 }

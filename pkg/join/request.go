@@ -34,11 +34,15 @@ var ErrRequest = errors.New("not a valid request for a certificate")
 
 // NewRequest returns the request of a new site, signed with its token. key is the site's own.
 func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*joinv1.JoinRequest, error) {
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	return newRequest(t, key, &joinv1.Application{Group: group, Site: site, RaftAddress: raftAddress})
+}
+
+func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
+	a.Request, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
 		return nil, err
 	}
-	application, err := proto.Marshal(&joinv1.Application{Group: group, Site: site, Request: csr, RaftAddress: raftAddress})
+	application, err := proto.Marshal(a)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +69,7 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 	if err := proto.Unmarshal(req.GetApplication(), a.Application); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
-	a.ID = identity.ID{Group: a.GetGroup(), Site: a.GetSite()}
+	a.ID = identity.ID{Group: a.GetGroup(), Site: a.GetSite(), User: a.GetUser()}
 	if err := a.ID.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}

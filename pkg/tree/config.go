@@ -70,6 +70,8 @@ type Config struct {
 	Parents, FallbackParents []string
 	// RegistryType as in the configuration file. "none" makes this member a witness.
 	RegistryType string
+	// RegistryURLs are the addresses under which clients reach the registry. The groups above store them.
+	RegistryURLs []string
 	// Shared is the same non-empty string at all members whose registries share one storage.
 	Shared string
 	// Settings of the group in this member's configuration. Those of the root apply to the group. Nil keeps

@@ -200,24 +200,25 @@ func (n *Node) WatchHealth() (<-chan struct{}, func()) { return n.healthChanged.
 // configuration. A removed site is not included, nor is one that was added but whose agent has not joined
 // yet, as nothing waits for it.
 func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
-	types := map[string]string{}
+	members := map[string]*catalogv1.Member{}
 	for site := range n.cfg.Members {
-		types[site] = ""
+		members[site] = nil
 	}
 	for _, m := range snap.Members() {
 		if m.Incarnation != "" {
-			types[m.Site] = m.RegistryType
+			members[m.Site] = m
 		}
 	}
-	for site := range types {
+	for site := range members {
 		if snap.Member(site).GetRemoved() {
-			delete(types, site)
+			delete(members, site)
 		}
 	}
-	types[n.cfg.Site] = n.cfg.RegistryType
-	out := make([]*catalogv1.GroupSite, 0, len(types))
-	for site, t := range types {
-		out = append(out, &catalogv1.GroupSite{Site: site, RegistryType: t})
+	members[n.cfg.Site] = n.member()
+	out := make([]*catalogv1.GroupSite, 0, len(members))
+	for site, m := range members {
+		out = append(out, &catalogv1.GroupSite{Site: site, RegistryType: m.GetRegistryType(),
+			RegistryUrls: m.GetRegistryUrls()})
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.Site, b.Site) })
 	return out

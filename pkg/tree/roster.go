@@ -227,7 +227,7 @@ func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
 		Site: n.cfg.Site, Incarnation: n.cfg.Incarnation, RaftAddress: n.cfg.RaftAdvertise,
 		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType,
-		Shared: n.cfg.Shared, Level: n.level,
+		Shared: n.cfg.Shared, Level: n.level, RegistryUrls: n.cfg.RegistryURLs,
 	}
 }
 

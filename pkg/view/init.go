@@ -1,6 +1,7 @@
 package view
 
 import (
+	"path/filepath"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/shell"
@@ -19,6 +20,10 @@ type FirstSite struct {
 	Registry string `json:"registry,omitempty"`
 	// RegistryType is its type, such as "harbor".
 	RegistryType string `json:"registryType,omitempty"`
+	// Clients says who can pull from the agent's own registry.
+	Clients string `json:"clients,omitempty"`
+	// PasswordFile has the password with which User pushes to it; empty: none was created.
+	PasswordFile string `json:"passwordFile,omitempty"`
 	// Image is an example of what headquarters publishes, such as "team/app:1"; empty: the text has none.
 	Image string `json:"image,omitempty"`
 	// Shadow means that the site is in shadow mode, beside Harbor's replication.
@@ -38,6 +43,14 @@ func (d FirstSite) Text(Style) string {
 	} else {
 		b.WriteString("Start its agent:\n\n  " + d.Start + "\n\n")
 	}
+	if d.Clients != "" {
+		b.WriteString("Registry: " + d.Clients + "\n\n")
+	}
+	if d.PasswordFile != "" {
+		b.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
+			shell.Quote(filepath.Join(filepath.Dir(d.Config), "ca.crt")) + " " + shell.Quote("/etc/docker/certs.d/"+d.Registry+"/ca.crt") +
+			"\n  docker login " + shell.Quote(d.Registry) + " -u " + d.User + " --password-stdin < " + shell.Quote(d.PasswordFile) + "\n\n")
+	}
 	if d.Registry != "" && d.Image != "" {
 		_, host, found := strings.Cut(d.Registry, "://")
 		if !found {
@@ -54,7 +67,11 @@ func (d FirstSite) Text(Style) string {
 		}
 	}
 	b.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
-		"  fanoutctl token create --group " + d.Group + "/NAME --site SITE\n")
+		"  fanoutctl token create --group " + d.Group + "/NAME --site SITE")
+	if d.PasswordFile != "" {
+		b.WriteString(" --registry-host HOST")
+	}
+	b.WriteString("\n")
 	if d.Shadow {
 		url := "URL"
 		if d.RegistryType == "harbor" {

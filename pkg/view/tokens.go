@@ -1,6 +1,7 @@
 package view
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +15,9 @@ type NewToken struct {
 	ID            string `json:"id"`
 	Group         string `json:"group"`
 	Site          string `json:"site"`
-	// Command is what to run on the machine of the new site.
+	// User is set if the token is for a user. Then Site is "user/NAME".
+	User string `json:"user,omitempty"`
+	// Command is what to run on the machine of the new site or of the user.
 	Command string     `json:"command"`
 	EndsAt  *time.Time `json:"endsAt,omitempty"`
 }
@@ -22,13 +25,19 @@ type NewToken struct {
 // NewTokenOf converts the answer. Only the caller knows the token itself.
 func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	t := r.GetToken()
-	words := append([]string{"fanoutd", "join"}, r.GetAddresses()...)
-	words = append(words, "--group", t.GetGroup(), "--site", t.GetSite(), "--token", token)
+	program, who := "fanoutd", []string{"--group", t.GetGroup(), "--site", t.GetSite()}
+	if t.GetUser() != "" {
+		program, who = "fanoutctl", []string{"--user", t.GetUser()}
+	}
+	for _, host := range t.GetRegistryHosts() {
+		who = append(who, "--registry-host", host)
+	}
+	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), who, []string{"--token", token})
 	for _, sum := range r.GetAuthorities() {
 		words = append(words, "--authority", join.FormatChecksum(sum))
 	}
 	return NewToken{SchemaVersion: SchemaVersion, ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
-		Command: strings.Join(words, " "), EndsAt: moment(t.GetEndsAt())}
+		User: t.GetUser(), Command: strings.Join(words, " "), EndsAt: moment(t.GetEndsAt())}
 }
 
 // Text returns only the join command, so that a script can pass it on.
@@ -40,7 +49,7 @@ type Tokens struct {
 	Tokens        []Token `json:"tokens"`
 }
 
-// Token lets a site join.
+// Token lets a site join, or the user whose Site is "user/NAME".
 type Token struct {
 	ID        string     `json:"id"`
 	Group     string     `json:"group"`

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
@@ -56,6 +57,28 @@ func atHeadquarters[Req, Res any](
 		return nil, err
 	}
 	return atRoot(ctx, s, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+}
+
+// atSite answers a call at a site of this group or of one below it.
+func atSite[Req, Res any](
+	ctx context.Context, s *Server, site string, req *Req,
+	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+	here func() (*Res, error),
+) (*Res, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.isOwn(site) {
+		return here()
+	}
+	return atRoot(ctx, s, actor, askRoot, req, call, func(ctx context.Context) (*Res, error) {
+		client, err := s.Parts.Overview.Reach(ctx, site)
+		if err != nil {
+			return nil, err
+		}
+		return call(client, peers.OnBehalf(ctx, actor), req)
+	})
 }
 
 // atGroupBelow passes a request on to a group below. what is the request in words, before the name of the group. The

@@ -7,8 +7,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 )
 
 // maxReceipts is the number of refs in one request for receipts.
@@ -16,24 +14,12 @@ const maxReceipts = 1000
 
 // Receipts implements adminv1.AdminServiceServer.
 func (s *Server) Receipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*adminv1.ReceiptsResponse, error) {
-	actor, err := s.actor(ctx)
-	if err != nil {
-		return nil, err
-	}
 	if len(req.GetRefs()) > maxReceipts {
 		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", len(req.GetRefs()), maxReceipts)
 	}
-	if s.isOwn(req.GetSite()) {
+	return atSite(ctx, s, req.GetSite(), req, adminv1.AdminServiceClient.Receipts, func() (*adminv1.ReceiptsResponse, error) {
 		return s.Parts.Overview.SignReceipts(ctx, req)
-	}
-	return atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.Receipts,
-		func(ctx context.Context) (*adminv1.ReceiptsResponse, error) {
-			client, err := s.Parts.Overview.Reach(ctx, req.GetSite())
-			if err != nil {
-				return nil, err
-			}
-			return client.Receipts(peers.OnBehalf(ctx, actor), req)
-		})
+	})
 }
 
 // Unused implements adminv1.AdminServiceServer.

@@ -50,27 +50,35 @@ func (s *Server) createToken(
 		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
 			issuer.MaxTokenValid, valid)
 	}
-	if err := s.Parts.Issuer.MayJoin(req.GetGroup(), req.GetSite()); err != nil {
+	t, err := s.Parts.Issuer.NewToken(req)
+	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.CreateTokenResponse{Authorities: s.Parts.Identity.AuthoritySums(), Addresses: s.Parts.Issuer.AddressesAbove(ctx, s, req.GetGroup())}
+	resp := &adminv1.CreateTokenResponse{Token: t, Authorities: s.Parts.Identity.AuthoritySums(),
+		Addresses: s.Parts.Issuer.AddressesAbove(ctx, s, t.GetGroup())}
 	if len(resp.GetAddresses()) == 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
-	resp.Token = &catalogv1.JoinToken{Key: req.GetKey(), Group: req.GetGroup(), Site: req.GetSite(), CreatedBy: actor,
-		EndsAt: timestamppb.New(time.Now().Add(valid))}
+	t.Key, t.CreatedBy, t.EndsAt = req.GetKey(), actor, timestamppb.New(time.Now().Add(valid))
 	table := s.Parts.Node.Catalog().Access()
-	issuer.Stamp(ctx, table, resp.GetToken())
-	if why := issuer.Void(table, resp.GetToken()); why != "" { // the member that forwarded the call did not know yet
+	issuer.Stamp(ctx, table, t)
+	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
 	s.Parts.Node.WaitForLevel(ctx, catalog.AccessLevel)
 	if err := s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
-		AddToken: &catalogv1.AddToken{Token: resp.GetToken()}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
+		AddToken: &catalogv1.AddToken{Token: t}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
-	s.Parts.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", req.GetSite(), req.GetGroup(), actor))
+	s.Parts.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
+	if user := t.GetUser(); user != "" {
+		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
+			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See 'fanoutctl access apply --help'."}
+		} else if !all && len(groups) == 0 {
+			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl access apply'."}
+		}
+	}
 	return resp, nil
 }
 

@@ -39,21 +39,9 @@ type sendVerify func(*adminv1.VerifyResponse) error
 
 // View implements adminv1.AdminServiceServer.
 func (s *Server) View(ctx context.Context, req *adminv1.ViewRequest) (*adminv1.ViewResponse, error) {
-	actor, err := s.actor(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if s.isOwn(req.GetSite()) {
+	return atSite(ctx, s, req.GetSite(), req, adminv1.AdminServiceClient.View, func() (*adminv1.ViewResponse, error) {
 		return s.Parts.Auditor.OwnView(req.GetWithin()), nil
-	}
-	return atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.View,
-		func(ctx context.Context) (*adminv1.ViewResponse, error) {
-			client, err := s.Parts.Overview.Reach(ctx, req.GetSite())
-			if err != nil {
-				return nil, err
-			}
-			return client.View(peers.OnBehalf(ctx, actor), req)
-		})
+	})
 }
 
 // Verify implements adminv1.AdminServiceServer. The root compares the catalog of a site with its own, and the site

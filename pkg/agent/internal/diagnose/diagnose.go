@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/login"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
@@ -156,6 +157,9 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkLogin(ctx)...)
 	checks = append(checks, d.checkTrust(time.Now())...)
 	checks = append(checks, d.checkParents(ctx)...)
+	if who := serving.Clients(d.Config); who != "" {
+		checks = append(checks, ok("registry clients", who))
+	}
 	if d.Registry != nil {
 		checks = append(checks, d.CheckRights(ctx)...)
 		checks = append(checks, d.CheckMissing(ctx)...)

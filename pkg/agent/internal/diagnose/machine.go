@@ -2,14 +2,13 @@ package diagnose
 
 import (
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
@@ -110,16 +109,12 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 // checkCertificate checks the first certificate in a file. If the file has several authorities, it checks the one that is
 // valid for longest.
 func checkCertificate(name, file string, now time.Time) Check {
-	content, err := bounded.ReadFile(file)
+	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file)
 	}
 	var last *x509.Certificate
-	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
-		cert, err := x509.ParseCertificate(block.Bytes)
-		if block.Type != "CERTIFICATE" || err != nil {
-			continue
-		}
+	for _, cert := range certs {
 		if last == nil || cert.IsCA && last.IsCA && cert.NotAfter.After(last.NotAfter) {
 			last = cert
 		}

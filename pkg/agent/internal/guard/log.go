@@ -131,6 +131,8 @@ func (g *Guard) subjects(req any) (out []string) {
 		out = append(out, r.GetUser())
 	}
 	switch r := req.(type) {
+	case *adminv1.CreateTokenRequest:
+		out = append(out, r.GetRegistryHosts()...)
 	case *adminv1.SetFreezeRequest:
 		out = append(out, r.GetException().GetRollout())
 	case *adminv1.StartRolloutRequest:

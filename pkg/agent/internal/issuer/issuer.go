@@ -2,11 +2,15 @@
 // other agents forward requests to them, group by group. Each request is signed, so it does not matter who
 // forwards it.
 //
+// The hosts of a site's registry are in its token, and then in its certificate, from which each renewal copies them.
+// The site reports them, and the catalog keeps them until the site is removed, so that no other site gets them.
+//
 // Sites without a valid certificate reach only this service: see Open.
 package issuer
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -24,6 +28,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/hosts"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
 	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
@@ -104,14 +109,14 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 
 // join answers at an agent that has the authority. Each step may be repeated.
 func (i *Service) join(
-	ctx context.Context, a *identity.Authority, app *join.Application, token []byte,
+	ctx context.Context, a *identity.Authority, app *join.Application, key []byte,
 ) (*joinv1.JoinResponse, error) {
-	creator, err := i.creatorOf(ctx, token)
+	token, err := i.tokenOf(ctx, key, app.ID)
 	if err != nil {
 		return nil, err
 	}
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
-		Key: token, Group: app.GetGroup(), Site: app.GetSite(), UsedBy: app.KeySum}}})
+		Key: key, Group: token.GetGroup(), Site: token.GetSite(), UsedBy: app.KeySum}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
 		var why *catalog.Refusal
@@ -120,9 +125,23 @@ func (i *Service) join(
 	case err != nil:
 		return nil, status.Error(codes.Unavailable, "checking the token: "+words.Error(err))
 	}
+	if app.ID.IsSite() {
+		return i.admitSite(ctx, a, app, token)
+	}
+	chain, err := i.issue(a, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
+	if err != nil {
+		return nil, err
+	}
+	return &joinv1.JoinResponse{Chain: join.EncodeChain(chain), Authorities: join.EncodeChain(a.Certificates())}, nil
+}
+
+// admitSite adds a site that has used a token to its group, and returns its certificate and settings.
+func (i *Service) admitSite(
+	ctx context.Context, a *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
+) (*joinv1.JoinResponse, error) {
 	ctx, cancel := byItself(ctx)
 	defer cancel()
-	ctx = guard.For(ctx, creator)
+	ctx = guard.For(ctx, token.GetCreatedBy())
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}}
 	if app.GetGroup() != i.Config.Group {
 		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
@@ -140,11 +159,11 @@ func (i *Service) join(
 			}
 		}
 	}
-	res.Chain, err = i.issue(a, app.ID, app.Key)
+	chain, err := i.issue(a, app.ID, token.GetRegistryHosts(), app.Key, i.Config.Authority.Lifetime)
 	if err != nil {
 		return nil, err
 	}
-	res.Authorities = join.EncodeChain(a.Certificates())
+	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(a.Certificates())
 	if app.GetGroup() == i.Config.Group {
 		allowed := i.Config.Rollouts.Checks
 		res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
@@ -165,28 +184,34 @@ func (i *Service) join(
 		}
 	}
 	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s", app.GetSite(), app.GetGroup(),
-		creator))
+		token.GetCreatedBy()))
 	return res, nil
 }
 
-// creatorOf returns who made a token, or an error if the token is void. The catalog refuses one that is not known.
-func (i *Issuer) creatorOf(ctx context.Context, token []byte) (string, error) {
+// tokenOf returns the token with a key, or an error if it does not admit a site or user. The catalog checks whether
+// it was used.
+func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*catalogv1.JoinToken, error) {
 	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(sctx); err != nil {
-		return "", status.Error(codes.Unavailable, "checking the token: "+words.Error(err))
+		return nil, status.Error(codes.Unavailable, "checking the token: "+words.Error(err))
 	}
 	snap := i.Node.Catalog()
 	for _, t := range snap.Tokens() {
-		if !slices.Equal(t.GetKey(), token) {
+		if !slices.Equal(t.GetKey(), key) {
 			continue
 		}
-		if why := Void(snap.Access(), t); why != "" {
-			return "", status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
+		switch why := Void(snap.Access(), t); {
+		case why != "":
+			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
+		case idOf(t) == id:
+			return t, i.checkHosts(t) // two tokens with the same host may have been created at the same moment
+		case t.GetUser() != "":
+			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", t.GetUser())
 		}
-		return t.GetCreatedBy(), nil
+		return nil, status.Errorf(codes.PermissionDenied, "this token is for site %s of group %s", t.GetSite(), t.GetGroup())
 	}
-	return actor, nil
+	return nil, status.Error(codes.PermissionDenied, "this token is not valid, or has ended; make another one")
 }
 
 // byItself returns a context for calls that this agent makes for itself because of a request, which ends with it.
@@ -224,7 +249,9 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 }
 
 // issue signs a certificate. It counts as issued after any revocation of its name.
-func (i *Issuer) issue(a *identity.Authority, id identity.ID, key any) ([][]byte, error) {
+func (i *Issuer) issue(
+	a *identity.Authority, id identity.ID, hosts []string, key any, lifetime time.Duration,
+) ([]*x509.Certificate, error) {
 	if own, now := describe(a), i.active(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
 		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again") // learned since the call began
 	}
@@ -232,11 +259,11 @@ func (i *Issuer) issue(a *identity.Authority, id identity.ID, key any) ([][]byte
 	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(at) {
 		at = r.GetAt().AsTime().Add(time.Millisecond)
 	}
-	chain, err := a.Issue(id, key, at, i.Config.Authority.Lifetime)
+	chain, err := a.IssueWithHosts(id, hosts, key, at, lifetime)
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
-	return join.EncodeChain(chain), nil
+	return chain, nil
 }
 
 // revocationOf returns the revocation of a name; nil: there is none.
@@ -281,11 +308,16 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 			return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
 				"it with 'fanoutctl ca unrevoke site %s'", id.Site, revocationOf(table, id).GetBy(), id.Site)
 		}
-		issued, err := i.issue(a, id, chain[0].PublicKey)
+		named := hosts.Of(chain[0]) // the authority has given them to this site
+		issued, err := i.issue(a, id, named, chain[0].PublicKey, i.Config.Authority.Lifetime)
 		if err != nil {
 			return nil, err
 		}
-		return &joinv1.RenewResponse{Chain: issued, Authorities: join.EncodeChain(a.Certificates())}, nil
+		res := &joinv1.RenewResponse{Chain: join.EncodeChain(issued), Authorities: join.EncodeChain(a.Certificates())}
+		if len(named) > 0 {
+			res.RegistryCertificate, err = a.IssueForRegistry(issued[0])
+		}
+		return res, err
 	})
 }
 

@@ -21,11 +21,14 @@ func callOf(ctx context.Context, id identity.ID, action string) calls.Call {
 	return call
 }
 
-// logJoin logs that a site joined, or why not. Anybody who reaches an agent can try, so the failures of a host are
+// logJoin logs that a site or user joined, or why not. Anybody who reaches an agent can try, so the failures of a host are
 // logged once a minute.
 func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	call := callOf(ctx, id, "Join")
 	call.Subjects = []string{id.Group, id.Site}
+	if id.IsUser() {
+		call.User, call.Subjects = id.User, []string{id.User}
+	}
 	call.Result = calls.Done
 	key := call.Identity
 	if err != nil {

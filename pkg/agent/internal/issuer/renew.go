@@ -3,12 +3,14 @@ package issuer
 import (
 	"bytes"
 	"context"
+	"errors"
 	"hash/fnv"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/hosts"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -28,6 +30,8 @@ const (
 	lonelyAfter = time.Minute
 	// spread bounds the time over which sites renew after the authority has changed.
 	spread = 30 * time.Second
+	// leastServing is how long the site's own certificate must still be valid to be good enough for its registry.
+	leastServing = 90 * 24 * time.Hour
 )
 
 // Problem returns why this site's certificate was not renewed although it should be; "" if all is well.
@@ -110,6 +114,9 @@ func (r *renewal) due(i *Issuer, now time.Time, life time.Duration) string {
 	roster := i.Node.Roster()
 	if roster.Root != "" && (i.Config.Headquarters() || roster.Parent != "") {
 		r.alone = time.Time{}
+		if _, has := i.Identity.RegistryCertificate(); !has && i.servesRegistry() && end.Sub(now) < leastServing {
+			return "the registry needs a certificate that outlasts an outage"
+		}
 	} else if r.alone.IsZero() {
 		r.alone = now
 	}
@@ -117,6 +124,12 @@ func (r *renewal) due(i *Issuer, now time.Time, life time.Duration) string {
 		return lonely
 	}
 	return ""
+}
+
+// servesRegistry reports whether clients of the embedded registry rely on the hosts in this site's certificate.
+func (i *Issuer) servesRegistry() bool {
+	r := i.Config.Registry
+	return r.Auth.Enabled() && r.TLS.Cert == "" && len(hosts.Of(i.Identity.Certificate().Leaf)) > 0
 }
 
 // changedAuthority reports whether this site has a certificate from another authority than the current one, or trusts
@@ -164,13 +177,21 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(chain[0].Raw, i.Identity.Certificate().Leaf.Raw) {
+	old := i.Identity.Certificate().Leaf
+	if chain[0].Equal(old) {
 		return nil
+	}
+	usable := time.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)
+	if i.servesRegistry() && len(hosts.Of(chain[0])) == 0 && usable {
+		return errors.New("an older agent of headquarters would drop the host names of the registry; upgrade it")
 	}
 	if err := i.Identity.Renew(chain, authorities); err != nil {
 		return err
 	}
 	i.Peers.Renewed()
 	i.Identity.Recheck() // an authority may not be trusted any more
-	return nil
+	if !i.servesRegistry() {
+		return nil
+	}
+	return i.Identity.RenewForRegistry(res.GetRegistryCertificate())
 }

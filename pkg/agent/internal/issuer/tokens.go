@@ -28,7 +28,7 @@ const (
 // Stamp adds what Void needs to know to a new token. The caller in ctx creates it.
 func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken) {
 	now := time.Now()
-	if r := revocationOf(table, siteOf(t)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
+	if r := revocationOf(table, idOf(t)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
 		now = r.GetAt().AsTime()
 	}
 	t.CreatedAt, t.CreatorCertifiedAt = timestamppb.New(now), timestamppb.New(now)
@@ -62,13 +62,20 @@ func Void(table *catalogv1.Access, t *catalogv1.JoinToken) string {
 	if t.GetCreatedAt() == nil && len(t.GetUsedBy()) == 0 {
 		return "" // it may be the new token with which a revoked site comes back
 	}
-	if site := siteOf(t); revokes(table, site, created) {
-		return fmt.Sprintf("its site was revoked by %s", revocationOf(table, site).GetBy())
+	switch id := idOf(t); {
+	case !revokes(table, id, created):
+	case id.IsUser():
+		return fmt.Sprintf("its user was revoked by %s", revocationOf(table, id).GetBy())
+	default:
+		return fmt.Sprintf("its site was revoked by %s", revocationOf(table, id).GetBy())
 	}
 	return ""
 }
 
-func siteOf(t *catalogv1.JoinToken) identity.ID {
+func idOf(t *catalogv1.JoinToken) identity.ID {
+	if t.GetUser() != "" {
+		return identity.ID{User: t.GetUser()}
+	}
 	return identity.ID{Group: t.GetGroup(), Site: t.GetSite()}
 }
 

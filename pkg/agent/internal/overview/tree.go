@@ -90,6 +90,11 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	}
 	for _, h := range sites {
 		m := o.treeMember(h, head)
+		for _, s := range g.GetSites() {
+			if s.GetSite() == h.GetSite() {
+				m.RegistryUrls = s.GetRegistryUrls()
+			}
+		}
 		out.LagSeconds = max(out.GetLagSeconds(), m.GetLagSeconds())
 		out.BytesLeft += m.GetBytesLeft()
 		out.Members = append(out.Members, m)

@@ -2,8 +2,6 @@ package setup
 
 import (
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,8 +11,10 @@ import (
 
 	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/hosts"
 	"github.com/fanout-io/fanout/internal/htpasswd"
 	"github.com/fanout-io/fanout/internal/reread"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/words"
@@ -60,7 +60,11 @@ func LoadRegistryAccess(
 	a.Auth = &registry.EmbeddedAuth{Htpasswd: r.Auth.Htpasswd, AnonymousPull: r.Auth.AnonymousPull}
 	if id != nil {
 		if a.TLS == nil {
-			a.TLS = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: id.ServerTLS().GetCertificate}
+			a.TLS = &tls.Config{MinVersion: tls.VersionTLS12,
+				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+					cert, _ := id.RegistryCertificate()
+					return cert, nil
+				}}
 		}
 		a.TLS.ClientAuth = tls.RequestClientCert
 		a.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
@@ -141,24 +145,12 @@ func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) 
 
 // warnRegistryCert warns of a certificate with which docker would refuse the embedded registry.
 func warnRegistryCert(cfg *config.Config) []config.Warning {
-	file := cfg.Registry.TLS.Cert
-	if file == "" && cfg.Registry.Auth.Enabled() {
-		file = cfg.TLS.Cert
-	}
-	content, _ := bounded.ReadFile(file)
-	block, rest := pem.Decode(content)
-	for block != nil && block.Type != "CERTIFICATE" {
-		block, rest = pem.Decode(rest)
-	}
-	if block == nil {
-		return nil
-	}
-	cert, err := x509.ParseCertificate(block.Bytes)
-	if err != nil || len(cert.DNSNames)+len(cert.IPAddresses) > 0 {
+	file := serving.CertFile(cfg)
+	if certs, _ := serving.ReadCertificates(file); len(certs) == 0 || len(hosts.Of(certs[0])) > 0 {
 		return nil
 	}
 	return []config.Warning{{
 		Problem: fmt.Sprintf("registry.listen serves HTTPS with %s, which names no host, so docker refuses it", file),
-		Fix:     "issue the certificate again with --dns HOST, or set registry.tls",
+		Fix:     "give the site a host name (docs/clusters.md), issue the certificate again with --dns HOST, or set registry.tls",
 	}}
 }

@@ -1203,8 +1203,11 @@ type TreeMember struct {
 	AcceptedMissing uint64 `protobuf:"varint,110,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
 	// accepted_changed is the same for tags that show another image, or should be deleted.
 	AcceptedChanged uint64 `protobuf:"varint,111,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// registry_urls are the addresses under which clients reach the site's registry. Empty: an embedded registry serves
+	// only its own machine, or an agent is older.
+	RegistryUrls  []string `protobuf:"bytes,130,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TreeMember) Reset() {
@@ -1445,6 +1448,13 @@ func (x *TreeMember) GetAcceptedChanged() uint64 {
 		return x.AcceptedChanged
 	}
 	return 0
+}
+
+func (x *TreeMember) GetRegistryUrls() []string {
+	if x != nil {
+		return x.RegistryUrls
+	}
+	return nil
 }
 
 // WhereRequest names one ref.
@@ -7925,6 +7935,98 @@ func (x *PreflightSite) GetMixedSeconds() float64 {
 	return 0
 }
 
+// RegistryAuthorityRequest names a site.
+type RegistryAuthorityRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// site is its name. Empty asks for the authorities of the fabric.
+	Site          string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegistryAuthorityRequest) Reset() {
+	*x = RegistryAuthorityRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegistryAuthorityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegistryAuthorityRequest) ProtoMessage() {}
+
+func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
+func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *RegistryAuthorityRequest) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+// RegistryAuthorityResponse has certificates.
+type RegistryAuthorityResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// certificates of the authorities (DER). Empty: the agent knows of none, so clients use those of their system.
+	Certificates  [][]byte `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegistryAuthorityResponse) Reset() {
+	*x = RegistryAuthorityResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegistryAuthorityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegistryAuthorityResponse) ProtoMessage() {}
+
+func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
+func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
 // ReadyRequest describes the content that a site would receive.
 type ReadyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7938,7 +8040,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7950,7 +8052,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7963,7 +8065,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -8000,7 +8102,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8012,7 +8114,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8025,7 +8127,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Need) GetRepository() string {
@@ -8084,7 +8186,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8096,7 +8198,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8109,7 +8211,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -8165,7 +8267,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8177,7 +8279,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8190,7 +8292,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -8245,7 +8347,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8257,7 +8359,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8270,7 +8372,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -8330,7 +8432,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8342,7 +8444,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8355,7 +8457,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -8399,7 +8501,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8411,7 +8513,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8424,7 +8526,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -8475,7 +8577,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8487,7 +8589,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8500,7 +8602,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -8526,7 +8628,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8538,7 +8640,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8551,7 +8653,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -8565,7 +8667,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8577,7 +8679,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8590,7 +8692,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -8617,7 +8719,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8629,7 +8731,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8642,7 +8744,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -8679,7 +8781,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8691,7 +8793,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8704,7 +8806,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -8730,7 +8832,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8742,7 +8844,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8755,7 +8857,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -8769,7 +8871,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8781,7 +8883,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8794,7 +8896,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -8819,7 +8921,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8831,7 +8933,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8844,7 +8946,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -8883,7 +8985,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8895,7 +8997,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8908,7 +9010,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -8941,7 +9043,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8953,7 +9055,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8966,7 +9068,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // AccessResponse describes who may do what.
@@ -8982,7 +9084,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8994,7 +9096,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9007,7 +9109,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -9037,7 +9139,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9049,7 +9151,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9062,7 +9164,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -9093,7 +9195,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9105,7 +9207,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9118,7 +9220,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -9148,7 +9250,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9160,7 +9262,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9173,7 +9275,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -9207,7 +9309,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9219,7 +9321,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9232,7 +9334,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -9293,7 +9395,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9305,7 +9407,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9318,7 +9420,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -9410,7 +9512,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9422,7 +9524,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9435,7 +9537,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -9488,7 +9590,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9500,7 +9602,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9513,7 +9615,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -9554,7 +9656,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9566,7 +9668,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9579,7 +9681,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -9621,7 +9723,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9633,7 +9735,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9646,7 +9748,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -9673,7 +9775,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9685,7 +9787,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9698,7 +9800,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -9738,7 +9840,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9750,7 +9852,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9763,7 +9865,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -9776,14 +9878,20 @@ type CreateTokenRequest struct {
 	// key is the public key of the token (Ed25519). The token itself stays with the caller.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// valid is how long the token can be used; 24 hours if it is absent.
-	Valid         *durationpb.Duration `protobuf:"bytes,4,opt,name=valid,proto3" json:"valid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Valid *durationpb.Duration `protobuf:"bytes,4,opt,name=valid,proto3" json:"valid,omitempty"`
+	// registry_hosts are the host names and IP addresses under which clients reach the site's embedded registry.
+	RegistryHosts []string `protobuf:"bytes,5,rep,name=registry_hosts,json=registryHosts,proto3" json:"registry_hosts,omitempty"`
+	// user asks for the token of a user instead. Then group, site and registry_hosts must be empty.
+	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	// certificate_lifetime is how long the user's certificate is valid; 90 days if it is absent.
+	CertificateLifetime *durationpb.Duration `protobuf:"bytes,7,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9795,7 +9903,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9808,7 +9916,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -9839,6 +9947,27 @@ func (x *CreateTokenRequest) GetValid() *durationpb.Duration {
 	return nil
 }
 
+func (x *CreateTokenRequest) GetRegistryHosts() []string {
+	if x != nil {
+		return x.RegistryHosts
+	}
+	return nil
+}
+
+func (x *CreateTokenRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CreateTokenRequest) GetCertificateLifetime() *durationpb.Duration {
+	if x != nil {
+		return x.CertificateLifetime
+	}
+	return nil
+}
+
 // CreateTokenResponse has what the site needs besides the token.
 type CreateTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9847,14 +9976,16 @@ type CreateTokenResponse struct {
 	// addresses are the fabric addresses of agents that the site can ask.
 	Addresses []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// authorities are the SHA-256 checksums of the public keys (SubjectPublicKeyInfo) of the trusted authorities.
-	Authorities   [][]byte `protobuf:"bytes,3,rep,name=authorities,proto3" json:"authorities,omitempty"`
+	Authorities [][]byte `protobuf:"bytes,3,rep,name=authorities,proto3" json:"authorities,omitempty"`
+	// warnings are for the person who creates the token.
+	Warnings      []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9866,7 +9997,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9879,7 +10010,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -9903,6 +10034,13 @@ func (x *CreateTokenResponse) GetAuthorities() [][]byte {
 	return nil
 }
 
+func (x *CreateTokenResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // TokensRequest is empty.
 type TokensRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9912,7 +10050,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9924,7 +10062,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9937,7 +10075,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 // TokensResponse lists tokens.
@@ -9951,7 +10089,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9963,7 +10101,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9976,7 +10114,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -9999,7 +10137,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10011,7 +10149,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10024,7 +10162,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -10050,7 +10188,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10062,7 +10200,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10075,7 +10213,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 // BudgetsRequest has no fields.
@@ -10087,7 +10225,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10099,7 +10237,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10112,7 +10250,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 // BudgetsResponse lists the budgets.
@@ -10126,7 +10264,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10138,7 +10276,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10151,7 +10289,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -10176,7 +10314,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10188,7 +10326,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10201,7 +10339,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -10238,7 +10376,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10250,7 +10388,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10263,7 +10401,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -10293,7 +10431,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10305,7 +10443,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10318,7 +10456,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -10348,7 +10486,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10360,7 +10498,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10373,7 +10511,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -10405,7 +10543,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10417,7 +10555,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10430,7 +10568,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -10469,7 +10607,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10481,7 +10619,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10494,7 +10632,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -10557,7 +10695,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10569,7 +10707,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10582,7 +10720,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *Link) GetGroup() string {
@@ -10713,7 +10851,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10725,7 +10863,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10738,7 +10876,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -10807,7 +10945,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10819,7 +10957,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10832,7 +10970,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -10878,7 +11016,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10890,7 +11028,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10903,7 +11041,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -10946,7 +11084,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10958,7 +11096,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11024,7 +11162,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11036,7 +11174,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11049,7 +11187,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -11177,7 +11315,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aanswers\x18\x19 \x01(\bR\aanswers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc9\t\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\t\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -11213,7 +11351,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0eregistry_names\x18# \x03(\v2\x1c.fanout.tree.v1.RegistryNameR\rregistryNames\x120\n" +
 	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12)\n" +
 	"\x10accepted_missing\x18n \x01(\x04R\x0facceptedMissing\x12)\n" +
-	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\"R\n" +
+	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\x12$\n" +
+	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\"R\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -11735,7 +11874,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05shows\x18\b \x03(\tR\x05shows\x12.\n" +
 	"\x06checks\x18\t \x03(\v2\x16.fanout.admin.v1.CheckR\x06checks\x12#\n" +
 	"\rmixed_seconds\x18\n" +
-	" \x01(\x01R\fmixedSeconds\"O\n" +
+	" \x01(\x01R\fmixedSeconds\".\n" +
+	"\x18RegistryAuthorityRequest\x12\x12\n" +
+	"\x04site\x18\x01 \x01(\tR\x04site\"?\n" +
+	"\x19RegistryAuthorityResponse\x12\"\n" +
+	"\fcertificates\x18\x01 \x03(\fR\fcertificates\"O\n" +
 	"\fReadyRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12+\n" +
 	"\x05needs\x18\x02 \x03(\v2\x15.fanout.admin.v1.NeedR\x05needs\"\x88\x01\n" +
@@ -11862,16 +12005,20 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\"\n" +
 	"\frepositories\x18\x03 \x03(\tR\frepositories\x12\x12\n" +
 	"\x04undo\x18\x04 \x01(\bR\x04undo\"\x12\n" +
-	"\x10TakeOverResponse\"\x81\x01\n" +
+	"\x10TakeOverResponse\"\x8a\x02\n" +
 	"\x12CreateTokenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12/\n" +
-	"\x05valid\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05valid\"\x89\x01\n" +
+	"\x05valid\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05valid\x12%\n" +
+	"\x0eregistry_hosts\x18\x05 \x03(\tR\rregistryHosts\x12\x12\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x12L\n" +
+	"\x14certificate_lifetime\x18\a \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\"\xa5\x01\n" +
 	"\x13CreateTokenResponse\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12 \n" +
-	"\vauthorities\x18\x03 \x03(\fR\vauthorities\"\x0f\n" +
+	"\vauthorities\x18\x03 \x03(\fR\vauthorities\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\x0f\n" +
 	"\rTokensRequest\"F\n" +
 	"\x0eTokensResponse\x124\n" +
 	"\x06tokens\x18\x01 \x03(\v2\x1c.fanout.catalog.v1.JoinTokenR\x06tokens\"<\n" +
@@ -11945,7 +12092,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget2\xa0!\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget2\x8c\"\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -11997,7 +12144,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04View\x12\x1c.fanout.admin.v1.ViewRequest\x1a\x1d.fanout.admin.v1.ViewResponse\x12K\n" +
 	"\x06Verify\x12\x1e.fanout.admin.v1.VerifyRequest\x1a\x1f.fanout.admin.v1.VerifyResponse0\x01\x12K\n" +
 	"\x06Doctor\x12\x1e.fanout.admin.v1.DoctorRequest\x1a\x1f.fanout.admin.v1.DoctorResponse0\x01\x12F\n" +
-	"\x05Ready\x12\x1d.fanout.admin.v1.ReadyRequest\x1a\x1e.fanout.admin.v1.ReadyResponse\x12O\n" +
+	"\x05Ready\x12\x1d.fanout.admin.v1.ReadyRequest\x1a\x1e.fanout.admin.v1.ReadyResponse\x12j\n" +
+	"\x11RegistryAuthority\x12).fanout.admin.v1.RegistryAuthorityRequest\x1a*.fanout.admin.v1.RegistryAuthorityResponse\x12O\n" +
 	"\bReceipts\x12 .fanout.admin.v1.ReceiptsRequest\x1a!.fanout.admin.v1.ReceiptsResponse\x12I\n" +
 	"\x06Unused\x12\x1e.fanout.admin.v1.UnusedRequest\x1a\x1f.fanout.admin.v1.UnusedResponseB;Z9github.com/fanout-io/fanout/proto/fanout/admin/v1;adminv1b\x06proto3"
 
@@ -12013,7 +12161,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*UnusedRequest)(nil),             // 0: fanout.admin.v1.UnusedRequest
 	(*UnusedResponse)(nil),            // 1: fanout.admin.v1.UnusedResponse
@@ -12103,354 +12251,359 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*VersionChange)(nil),             // 85: fanout.admin.v1.VersionChange
 	(*RolledBack)(nil),                // 86: fanout.admin.v1.RolledBack
 	(*PreflightSite)(nil),             // 87: fanout.admin.v1.PreflightSite
-	(*ReadyRequest)(nil),              // 88: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                      // 89: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),             // 90: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),           // 91: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),          // 92: fanout.admin.v1.RolloutsResponse
-	(*RolloutSite)(nil),               // 93: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 94: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 95: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 96: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 97: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 98: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 99: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 100: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 101: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 102: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 103: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 104: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 105: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 106: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 107: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 108: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 109: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 110: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 111: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 112: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 113: fanout.admin.v1.RevokeRequest
-	(*RevokeResponse)(nil),            // 114: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 115: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 116: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 117: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 118: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 119: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 120: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 121: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 122: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),            // 123: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),           // 124: fanout.admin.v1.BudgetsResponse
-	(*SetBudgetsRequest)(nil),         // 125: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 126: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 127: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 128: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 129: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 130: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 131: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 132: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 133: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 134: fanout.admin.v1.LinkSample
-	nil,                               // 135: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 136: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 137: fanout.admin.v1.VersionChange.Now
-	nil,                               // 138: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 139: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 140: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 141: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 142: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 143: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 144: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 145: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 146: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 147: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 148: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 149: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 150: fanout.tree.v1.RegistryName
-	(*v1.BlobProgress)(nil),           // 151: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 152: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 153: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 154: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 155: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 156: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 157: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 158: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 159: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 160: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 161: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 162: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 163: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 164: fanout.catalog.v1.Budget
-	(*v11.RateOverride)(nil),          // 165: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 166: fanout.transfer.v1.Priority
+	(*RegistryAuthorityRequest)(nil),  // 88: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil), // 89: fanout.admin.v1.RegistryAuthorityResponse
+	(*ReadyRequest)(nil),              // 90: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                      // 91: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),             // 92: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),           // 93: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),          // 94: fanout.admin.v1.RolloutsResponse
+	(*RolloutSite)(nil),               // 95: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),       // 96: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),      // 97: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),           // 98: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),          // 99: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),        // 100: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),       // 101: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),              // 102: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),             // 103: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),            // 104: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),           // 105: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),             // 106: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),            // 107: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),             // 108: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),          // 109: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),         // 110: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),              // 111: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),             // 112: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),          // 113: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),         // 114: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),             // 115: fanout.admin.v1.RevokeRequest
+	(*RevokeResponse)(nil),            // 116: fanout.admin.v1.RevokeResponse
+	(*TakeOverRequest)(nil),           // 117: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),          // 118: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),        // 119: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 120: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),             // 121: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),            // 122: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),        // 123: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),       // 124: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),            // 125: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),           // 126: fanout.admin.v1.BudgetsResponse
+	(*SetBudgetsRequest)(nil),         // 127: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 128: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 129: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 130: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 131: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 132: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 133: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 134: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 135: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 136: fanout.admin.v1.LinkSample
+	nil,                               // 137: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 138: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 139: fanout.admin.v1.VersionChange.Now
+	nil,                               // 140: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 141: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 142: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 143: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 144: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 145: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 146: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 147: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 148: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 149: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 150: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 151: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 152: fanout.tree.v1.RegistryName
+	(*v1.BlobProgress)(nil),           // 153: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 154: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 155: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 156: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 157: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 158: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 159: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 160: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 161: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 162: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 163: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 164: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 165: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 166: fanout.catalog.v1.Budget
+	(*v11.RateOverride)(nil),          // 167: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 168: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	140, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	141, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	142, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	143, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	13,  // 3: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	142, // 4: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	142, // 5: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	143, // 6: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	143, // 7: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	144, // 4: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	144, // 5: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	145, // 6: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	145, // 7: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	9,   // 8: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	144, // 9: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	145, // 10: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	146, // 11: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	143, // 12: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	146, // 9: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	147, // 10: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	148, // 11: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	145, // 12: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	10,  // 13: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	143, // 14: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	135, // 15: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	147, // 16: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	143, // 17: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	143, // 18: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	148, // 19: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	148, // 20: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	143, // 21: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	143, // 22: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	140, // 23: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	143, // 24: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	149, // 25: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	150, // 26: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	143, // 27: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	143, // 28: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	145, // 14: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	137, // 15: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	149, // 16: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	145, // 17: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	145, // 18: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	150, // 19: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	150, // 20: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	145, // 21: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	145, // 22: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	142, // 23: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	145, // 24: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	151, // 25: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	152, // 26: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	145, // 27: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	145, // 28: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 29: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	144, // 30: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	145, // 31: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	146, // 32: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	143, // 33: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	143, // 34: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	140, // 35: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	143, // 36: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	146, // 30: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	147, // 31: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	148, // 32: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	145, // 33: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	145, // 34: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	142, // 35: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	145, // 36: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	16,  // 37: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	13,  // 38: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	140, // 39: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	143, // 40: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	142, // 39: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	145, // 40: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	19,  // 41: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	145, // 42: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	143, // 43: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	143, // 44: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	140, // 45: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	151, // 46: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	143, // 47: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	143, // 48: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	147, // 42: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	145, // 43: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	145, // 44: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	142, // 45: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	153, // 46: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	145, // 47: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	145, // 48: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	20,  // 49: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	143, // 50: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	143, // 51: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	145, // 50: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	145, // 51: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	23,  // 52: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	24,  // 53: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	143, // 54: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	143, // 55: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	145, // 54: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	145, // 55: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	9,   // 56: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	152, // 57: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	154, // 57: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	9,   // 58: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	15,  // 59: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	153, // 60: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	155, // 60: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	13,  // 61: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	44,  // 62: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	154, // 63: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	155, // 64: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	156, // 63: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	157, // 64: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	30,  // 65: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	33,  // 66: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	23,  // 67: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	153, // 68: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	156, // 69: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	157, // 70: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	143, // 71: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	143, // 72: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	143, // 73: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	143, // 74: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	155, // 68: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	158, // 69: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	159, // 70: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	145, // 71: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	145, // 72: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	145, // 73: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	145, // 74: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
 	33,  // 75: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	143, // 76: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	143, // 77: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	143, // 78: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	145, // 76: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	145, // 77: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	145, // 78: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	37,  // 79: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	86,  // 80: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	44,  // 81: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	45,  // 82: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	45,  // 83: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	143, // 84: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	145, // 84: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	45,  // 85: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	143, // 86: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	145, // 86: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	51,  // 87: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	50,  // 88: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	143, // 89: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	145, // 89: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	33,  // 90: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	33,  // 91: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	156, // 92: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	152, // 93: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	152, // 94: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	158, // 95: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	152, // 96: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	158, // 92: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	154, // 93: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	154, // 94: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	160, // 95: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	154, // 96: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	74,  // 97: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	75,  // 98: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	76,  // 99: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	77,  // 100: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	80,  // 101: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	136, // 102: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	159, // 103: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	154, // 104: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	138, // 102: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	161, // 103: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	156, // 104: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	87,  // 105: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	85,  // 106: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	86,  // 107: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	83,  // 108: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	143, // 109: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	145, // 109: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	84,  // 110: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	137, // 111: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	143, // 112: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	139, // 111: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	145, // 112: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	80,  // 113: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	89,  // 114: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	91,  // 114: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	80,  // 115: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	154, // 116: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	143, // 117: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	93,  // 118: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	138, // 119: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	156, // 116: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	145, // 117: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	95,  // 118: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	140, // 119: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	13,  // 120: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	154, // 121: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	155, // 122: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	155, // 123: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	155, // 124: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	160, // 125: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	160, // 126: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	161, // 127: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	161, // 128: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	161, // 129: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	143, // 130: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	143, // 131: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	143, // 132: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	162, // 133: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	147, // 134: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	139, // 135: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	141, // 136: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	163, // 137: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	163, // 138: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	164, // 139: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	164, // 140: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	164, // 141: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	165, // 142: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	165, // 143: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	143, // 144: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	131, // 145: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	24,  // 146: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	132, // 147: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	132, // 148: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	133, // 149: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	134, // 150: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	143, // 151: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	165, // 152: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	166, // 153: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	143, // 154: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	143, // 155: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	84,  // 156: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	143, // 157: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 158: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	7,   // 159: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	11,  // 160: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	14,  // 161: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	17,  // 162: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	21,  // 163: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	129, // 164: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	123, // 165: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	125, // 166: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	127, // 167: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	25,  // 168: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	27,  // 169: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	29,  // 170: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	31,  // 171: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	34,  // 172: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	36,  // 173: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	38,  // 174: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	40,  // 175: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	42,  // 176: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	46,  // 177: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	48,  // 178: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	52,  // 179: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	54,  // 180: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	56,  // 181: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	58,  // 182: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	62,  // 183: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	60,  // 184: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	64,  // 185: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	66,  // 186: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	68,  // 187: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	81,  // 188: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	91,  // 189: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	94,  // 190: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	96,  // 191: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	98,  // 192: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	100, // 193: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	102, // 194: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	104, // 195: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	107, // 196: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	109, // 197: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	113, // 198: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	115, // 199: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	117, // 200: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	119, // 201: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	121, // 202: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	111, // 203: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	70,  // 204: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	72,  // 205: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	78,  // 206: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	88,  // 207: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	2,   // 208: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 209: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	6,   // 210: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	8,   // 211: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	12,  // 212: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	15,  // 213: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	18,  // 214: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	22,  // 215: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	130, // 216: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	124, // 217: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	126, // 218: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	128, // 219: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	26,  // 220: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	28,  // 221: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	30,  // 222: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	32,  // 223: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	35,  // 224: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	37,  // 225: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	39,  // 226: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	41,  // 227: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	43,  // 228: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	47,  // 229: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	49,  // 230: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	53,  // 231: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	55,  // 232: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	57,  // 233: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	59,  // 234: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	63,  // 235: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	61,  // 236: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	65,  // 237: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	67,  // 238: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	69,  // 239: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	82,  // 240: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	92,  // 241: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	95,  // 242: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	97,  // 243: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	99,  // 244: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	101, // 245: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	103, // 246: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	105, // 247: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	108, // 248: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	110, // 249: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	114, // 250: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	116, // 251: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	118, // 252: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	120, // 253: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	122, // 254: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	112, // 255: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	71,  // 256: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	73,  // 257: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	79,  // 258: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	90,  // 259: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	3,   // 260: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 261: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	210, // [210:262] is the sub-list for method output_type
-	158, // [158:210] is the sub-list for method input_type
-	158, // [158:158] is the sub-list for extension type_name
-	158, // [158:158] is the sub-list for extension extendee
-	0,   // [0:158] is the sub-list for field type_name
+	156, // 121: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	157, // 122: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	157, // 123: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	157, // 124: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	162, // 125: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	162, // 126: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	163, // 127: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	163, // 128: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	163, // 129: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	145, // 130: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	145, // 131: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	145, // 132: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	164, // 133: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	149, // 134: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	141, // 135: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	143, // 136: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	143, // 137: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	165, // 138: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	165, // 139: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	166, // 140: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	166, // 141: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	166, // 142: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	167, // 143: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	167, // 144: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	145, // 145: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	133, // 146: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	24,  // 147: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	134, // 148: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	134, // 149: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	135, // 150: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	136, // 151: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	145, // 152: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	167, // 153: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	168, // 154: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	145, // 155: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	145, // 156: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	84,  // 157: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	145, // 158: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 159: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	7,   // 160: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	11,  // 161: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	14,  // 162: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	17,  // 163: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	21,  // 164: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	131, // 165: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	125, // 166: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	127, // 167: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	129, // 168: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	25,  // 169: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	27,  // 170: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	29,  // 171: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	31,  // 172: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	34,  // 173: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	36,  // 174: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	38,  // 175: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	40,  // 176: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	42,  // 177: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	46,  // 178: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	48,  // 179: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	52,  // 180: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	54,  // 181: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	56,  // 182: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	58,  // 183: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	62,  // 184: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	60,  // 185: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	64,  // 186: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	66,  // 187: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	68,  // 188: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	81,  // 189: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	93,  // 190: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	96,  // 191: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	98,  // 192: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	100, // 193: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	102, // 194: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	104, // 195: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	106, // 196: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	109, // 197: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	111, // 198: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	115, // 199: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	117, // 200: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	119, // 201: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	121, // 202: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	123, // 203: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	113, // 204: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	70,  // 205: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	72,  // 206: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	78,  // 207: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	90,  // 208: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	88,  // 209: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	2,   // 210: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 211: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	6,   // 212: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	8,   // 213: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	12,  // 214: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	15,  // 215: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	18,  // 216: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	22,  // 217: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	132, // 218: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	126, // 219: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	128, // 220: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	130, // 221: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	26,  // 222: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	28,  // 223: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	30,  // 224: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	32,  // 225: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	35,  // 226: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	37,  // 227: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	39,  // 228: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	41,  // 229: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	43,  // 230: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	47,  // 231: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	49,  // 232: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	53,  // 233: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	55,  // 234: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	57,  // 235: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	59,  // 236: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	63,  // 237: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	61,  // 238: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	65,  // 239: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	67,  // 240: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	69,  // 241: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	82,  // 242: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	94,  // 243: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	97,  // 244: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	99,  // 245: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	101, // 246: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	103, // 247: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	105, // 248: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	107, // 249: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	110, // 250: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	112, // 251: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	116, // 252: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	118, // 253: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	120, // 254: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	122, // 255: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	124, // 256: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	114, // 257: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	71,  // 258: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	73,  // 259: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	79,  // 260: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	92,  // 261: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	89,  // 262: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	3,   // 263: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 264: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	212, // [212:265] is the sub-list for method output_type
+	159, // [159:212] is the sub-list for method input_type
+	159, // [159:159] is the sub-list for extension type_name
+	159, // [159:159] is the sub-list for extension extendee
+	0,   // [0:159] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -12470,7 +12623,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   140,
+			NumMessages:   142,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,58 +21,59 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AdminService_Publish_FullMethodName          = "/fanout.admin.v1.AdminService/Publish"
-	AdminService_Tree_FullMethodName             = "/fanout.admin.v1.AdminService/Tree"
-	AdminService_Where_FullMethodName            = "/fanout.admin.v1.AdminService/Where"
-	AdminService_Pending_FullMethodName          = "/fanout.admin.v1.AdminService/Pending"
-	AdminService_Why_FullMethodName              = "/fanout.admin.v1.AdminService/Why"
-	AdminService_Top_FullMethodName              = "/fanout.admin.v1.AdminService/Top"
-	AdminService_Links_FullMethodName            = "/fanout.admin.v1.AdminService/Links"
-	AdminService_Budgets_FullMethodName          = "/fanout.admin.v1.AdminService/Budgets"
-	AdminService_SetBudgets_FullMethodName       = "/fanout.admin.v1.AdminService/SetBudgets"
-	AdminService_OverrideRate_FullMethodName     = "/fanout.admin.v1.AdminService/OverrideRate"
-	AdminService_Describe_FullMethodName         = "/fanout.admin.v1.AdminService/Describe"
-	AdminService_Images_FullMethodName           = "/fanout.admin.v1.AdminService/Images"
-	AdminService_Events_FullMethodName           = "/fanout.admin.v1.AdminService/Events"
-	AdminService_Members_FullMethodName          = "/fanout.admin.v1.AdminService/Members"
-	AdminService_Version_FullMethodName          = "/fanout.admin.v1.AdminService/Version"
-	AdminService_Unpublish_FullMethodName        = "/fanout.admin.v1.AdminService/Unpublish"
-	AdminService_Purge_FullMethodName            = "/fanout.admin.v1.AdminService/Purge"
-	AdminService_Undo_FullMethodName             = "/fanout.admin.v1.AdminService/Undo"
-	AdminService_Conflicts_FullMethodName        = "/fanout.admin.v1.AdminService/Conflicts"
-	AdminService_SettleConflict_FullMethodName   = "/fanout.admin.v1.AdminService/SettleConflict"
-	AdminService_Deletions_FullMethodName        = "/fanout.admin.v1.AdminService/Deletions"
-	AdminService_AllowDeletions_FullMethodName   = "/fanout.admin.v1.AdminService/AllowDeletions"
-	AdminService_RestoreDeletions_FullMethodName = "/fanout.admin.v1.AdminService/RestoreDeletions"
-	AdminService_AddMember_FullMethodName        = "/fanout.admin.v1.AdminService/AddMember"
-	AdminService_RemoveMember_FullMethodName     = "/fanout.admin.v1.AdminService/RemoveMember"
-	AdminService_Lead_FullMethodName             = "/fanout.admin.v1.AdminService/Lead"
-	AdminService_ForgetGroup_FullMethodName      = "/fanout.admin.v1.AdminService/ForgetGroup"
-	AdminService_SaveCatalog_FullMethodName      = "/fanout.admin.v1.AdminService/SaveCatalog"
-	AdminService_RestoreCatalog_FullMethodName   = "/fanout.admin.v1.AdminService/RestoreCatalog"
-	AdminService_AcceptEpoch_FullMethodName      = "/fanout.admin.v1.AdminService/AcceptEpoch"
-	AdminService_StartRollout_FullMethodName     = "/fanout.admin.v1.AdminService/StartRollout"
-	AdminService_Rollouts_FullMethodName         = "/fanout.admin.v1.AdminService/Rollouts"
-	AdminService_SteerRollout_FullMethodName     = "/fanout.admin.v1.AdminService/SteerRollout"
-	AdminService_Policies_FullMethodName         = "/fanout.admin.v1.AdminService/Policies"
-	AdminService_SetPolicies_FullMethodName      = "/fanout.admin.v1.AdminService/SetPolicies"
-	AdminService_Plans_FullMethodName            = "/fanout.admin.v1.AdminService/Plans"
-	AdminService_SetPlan_FullMethodName          = "/fanout.admin.v1.AdminService/SetPlan"
-	AdminService_Access_FullMethodName           = "/fanout.admin.v1.AdminService/Access"
-	AdminService_SetAccess_FullMethodName        = "/fanout.admin.v1.AdminService/SetAccess"
-	AdminService_Calls_FullMethodName            = "/fanout.admin.v1.AdminService/Calls"
-	AdminService_Revoke_FullMethodName           = "/fanout.admin.v1.AdminService/Revoke"
-	AdminService_TakeOver_FullMethodName         = "/fanout.admin.v1.AdminService/TakeOver"
-	AdminService_CreateToken_FullMethodName      = "/fanout.admin.v1.AdminService/CreateToken"
-	AdminService_Tokens_FullMethodName           = "/fanout.admin.v1.AdminService/Tokens"
-	AdminService_DeleteToken_FullMethodName      = "/fanout.admin.v1.AdminService/DeleteToken"
-	AdminService_SetFreeze_FullMethodName        = "/fanout.admin.v1.AdminService/SetFreeze"
-	AdminService_View_FullMethodName             = "/fanout.admin.v1.AdminService/View"
-	AdminService_Verify_FullMethodName           = "/fanout.admin.v1.AdminService/Verify"
-	AdminService_Doctor_FullMethodName           = "/fanout.admin.v1.AdminService/Doctor"
-	AdminService_Ready_FullMethodName            = "/fanout.admin.v1.AdminService/Ready"
-	AdminService_Receipts_FullMethodName         = "/fanout.admin.v1.AdminService/Receipts"
-	AdminService_Unused_FullMethodName           = "/fanout.admin.v1.AdminService/Unused"
+	AdminService_Publish_FullMethodName           = "/fanout.admin.v1.AdminService/Publish"
+	AdminService_Tree_FullMethodName              = "/fanout.admin.v1.AdminService/Tree"
+	AdminService_Where_FullMethodName             = "/fanout.admin.v1.AdminService/Where"
+	AdminService_Pending_FullMethodName           = "/fanout.admin.v1.AdminService/Pending"
+	AdminService_Why_FullMethodName               = "/fanout.admin.v1.AdminService/Why"
+	AdminService_Top_FullMethodName               = "/fanout.admin.v1.AdminService/Top"
+	AdminService_Links_FullMethodName             = "/fanout.admin.v1.AdminService/Links"
+	AdminService_Budgets_FullMethodName           = "/fanout.admin.v1.AdminService/Budgets"
+	AdminService_SetBudgets_FullMethodName        = "/fanout.admin.v1.AdminService/SetBudgets"
+	AdminService_OverrideRate_FullMethodName      = "/fanout.admin.v1.AdminService/OverrideRate"
+	AdminService_Describe_FullMethodName          = "/fanout.admin.v1.AdminService/Describe"
+	AdminService_Images_FullMethodName            = "/fanout.admin.v1.AdminService/Images"
+	AdminService_Events_FullMethodName            = "/fanout.admin.v1.AdminService/Events"
+	AdminService_Members_FullMethodName           = "/fanout.admin.v1.AdminService/Members"
+	AdminService_Version_FullMethodName           = "/fanout.admin.v1.AdminService/Version"
+	AdminService_Unpublish_FullMethodName         = "/fanout.admin.v1.AdminService/Unpublish"
+	AdminService_Purge_FullMethodName             = "/fanout.admin.v1.AdminService/Purge"
+	AdminService_Undo_FullMethodName              = "/fanout.admin.v1.AdminService/Undo"
+	AdminService_Conflicts_FullMethodName         = "/fanout.admin.v1.AdminService/Conflicts"
+	AdminService_SettleConflict_FullMethodName    = "/fanout.admin.v1.AdminService/SettleConflict"
+	AdminService_Deletions_FullMethodName         = "/fanout.admin.v1.AdminService/Deletions"
+	AdminService_AllowDeletions_FullMethodName    = "/fanout.admin.v1.AdminService/AllowDeletions"
+	AdminService_RestoreDeletions_FullMethodName  = "/fanout.admin.v1.AdminService/RestoreDeletions"
+	AdminService_AddMember_FullMethodName         = "/fanout.admin.v1.AdminService/AddMember"
+	AdminService_RemoveMember_FullMethodName      = "/fanout.admin.v1.AdminService/RemoveMember"
+	AdminService_Lead_FullMethodName              = "/fanout.admin.v1.AdminService/Lead"
+	AdminService_ForgetGroup_FullMethodName       = "/fanout.admin.v1.AdminService/ForgetGroup"
+	AdminService_SaveCatalog_FullMethodName       = "/fanout.admin.v1.AdminService/SaveCatalog"
+	AdminService_RestoreCatalog_FullMethodName    = "/fanout.admin.v1.AdminService/RestoreCatalog"
+	AdminService_AcceptEpoch_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptEpoch"
+	AdminService_StartRollout_FullMethodName      = "/fanout.admin.v1.AdminService/StartRollout"
+	AdminService_Rollouts_FullMethodName          = "/fanout.admin.v1.AdminService/Rollouts"
+	AdminService_SteerRollout_FullMethodName      = "/fanout.admin.v1.AdminService/SteerRollout"
+	AdminService_Policies_FullMethodName          = "/fanout.admin.v1.AdminService/Policies"
+	AdminService_SetPolicies_FullMethodName       = "/fanout.admin.v1.AdminService/SetPolicies"
+	AdminService_Plans_FullMethodName             = "/fanout.admin.v1.AdminService/Plans"
+	AdminService_SetPlan_FullMethodName           = "/fanout.admin.v1.AdminService/SetPlan"
+	AdminService_Access_FullMethodName            = "/fanout.admin.v1.AdminService/Access"
+	AdminService_SetAccess_FullMethodName         = "/fanout.admin.v1.AdminService/SetAccess"
+	AdminService_Calls_FullMethodName             = "/fanout.admin.v1.AdminService/Calls"
+	AdminService_Revoke_FullMethodName            = "/fanout.admin.v1.AdminService/Revoke"
+	AdminService_TakeOver_FullMethodName          = "/fanout.admin.v1.AdminService/TakeOver"
+	AdminService_CreateToken_FullMethodName       = "/fanout.admin.v1.AdminService/CreateToken"
+	AdminService_Tokens_FullMethodName            = "/fanout.admin.v1.AdminService/Tokens"
+	AdminService_DeleteToken_FullMethodName       = "/fanout.admin.v1.AdminService/DeleteToken"
+	AdminService_SetFreeze_FullMethodName         = "/fanout.admin.v1.AdminService/SetFreeze"
+	AdminService_View_FullMethodName              = "/fanout.admin.v1.AdminService/View"
+	AdminService_Verify_FullMethodName            = "/fanout.admin.v1.AdminService/Verify"
+	AdminService_Doctor_FullMethodName            = "/fanout.admin.v1.AdminService/Doctor"
+	AdminService_Ready_FullMethodName             = "/fanout.admin.v1.AdminService/Ready"
+	AdminService_RegistryAuthority_FullMethodName = "/fanout.admin.v1.AdminService/RegistryAuthority"
+	AdminService_Receipts_FullMethodName          = "/fanout.admin.v1.AdminService/Receipts"
+	AdminService_Unused_FullMethodName            = "/fanout.admin.v1.AdminService/Unused"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -231,6 +232,9 @@ type AdminServiceClient interface {
 	// disks and its registry's quotas have enough free space. It changes nothing.
 	// UNAVAILABLE: the site can't be reached.
 	Ready(ctx context.Context, in *ReadyRequest, opts ...grpc.CallOption) (*ReadyResponse, error)
+	// RegistryAuthority returns the certificate authorities that the clients of a site's registry must trust.
+	// UNAVAILABLE: the site can't be reached.
+	RegistryAuthority(ctx context.Context, in *RegistryAuthorityRequest, opts ...grpc.CallOption) (*RegistryAuthorityResponse, error)
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
 	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
 	Receipts(ctx context.Context, in *ReceiptsRequest, opts ...grpc.CallOption) (*ReceiptsResponse, error)
@@ -849,6 +853,16 @@ func (c *adminServiceClient) Ready(ctx context.Context, in *ReadyRequest, opts .
 	return out, nil
 }
 
+func (c *adminServiceClient) RegistryAuthority(ctx context.Context, in *RegistryAuthorityRequest, opts ...grpc.CallOption) (*RegistryAuthorityResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RegistryAuthorityResponse)
+	err := c.cc.Invoke(ctx, AdminService_RegistryAuthority_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) Receipts(ctx context.Context, in *ReceiptsRequest, opts ...grpc.CallOption) (*ReceiptsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReceiptsResponse)
@@ -1025,6 +1039,9 @@ type AdminServiceServer interface {
 	// disks and its registry's quotas have enough free space. It changes nothing.
 	// UNAVAILABLE: the site can't be reached.
 	Ready(context.Context, *ReadyRequest) (*ReadyResponse, error)
+	// RegistryAuthority returns the certificate authorities that the clients of a site's registry must trust.
+	// UNAVAILABLE: the site can't be reached.
+	RegistryAuthority(context.Context, *RegistryAuthorityRequest) (*RegistryAuthorityResponse, error)
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
 	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
 	Receipts(context.Context, *ReceiptsRequest) (*ReceiptsResponse, error)
@@ -1190,6 +1207,9 @@ func (UnimplementedAdminServiceServer) Doctor(*DoctorRequest, grpc.ServerStreami
 }
 func (UnimplementedAdminServiceServer) Ready(context.Context, *ReadyRequest) (*ReadyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Ready not implemented")
+}
+func (UnimplementedAdminServiceServer) RegistryAuthority(context.Context, *RegistryAuthorityRequest) (*RegistryAuthorityResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RegistryAuthority not implemented")
 }
 func (UnimplementedAdminServiceServer) Receipts(context.Context, *ReceiptsRequest) (*ReceiptsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Receipts not implemented")
@@ -2030,6 +2050,24 @@ func _AdminService_Ready_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_RegistryAuthority_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RegistryAuthorityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RegistryAuthority(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RegistryAuthority_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RegistryAuthority(ctx, req.(*RegistryAuthorityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_Receipts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReceiptsRequest)
 	if err := dec(in); err != nil {
@@ -2224,6 +2262,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Ready",
 			Handler:    _AdminService_Ready_Handler,
+		},
+		{
+			MethodName: "RegistryAuthority",
+			Handler:    _AdminService_RegistryAuthority_Handler,
 		},
 		{
 			MethodName: "Receipts",

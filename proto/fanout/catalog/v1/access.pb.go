@@ -9,6 +9,7 @@ package catalogv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -358,7 +359,7 @@ func (x *Authority) GetChangedAt() *timestamppb.Timestamp {
 	return nil
 }
 
-// JoinToken lets one site get a certificate. Only headquarters has tokens.
+// JoinToken lets one site or user get a certificate. Only headquarters has tokens.
 type JoinToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// key is the public key of the token (Ed25519). The token itself is not stored.
@@ -379,9 +380,17 @@ type JoinToken struct {
 	// creator_certified_at is when the certificate of created_by was issued. If that is not known, it is created_at.
 	CreatorCertifiedAt *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=creator_certified_at,json=creatorCertifiedAt,proto3" json:"creator_certified_at,omitempty"`
 	// creator_teams are those teams of created_by that had a role.
-	CreatorTeams  []string `protobuf:"bytes,9,rep,name=creator_teams,json=creatorTeams,proto3" json:"creator_teams,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CreatorTeams []string `protobuf:"bytes,9,rep,name=creator_teams,json=creatorTeams,proto3" json:"creator_teams,omitempty"`
+	// registry_hosts are the host names and IP addresses that the site's certificate gets. The state machine doesn't use
+	// this field and the following ones, and an older agent keeps them as unknown data.
+	RegistryHosts []string `protobuf:"bytes,10,rep,name=registry_hosts,json=registryHosts,proto3" json:"registry_hosts,omitempty"`
+	// user is set if the token is for a user. Then group is headquarters, and site is "user/NAME". No site can have that
+	// name, so an older agent admits nobody with the token.
+	User string `protobuf:"bytes,11,opt,name=user,proto3" json:"user,omitempty"`
+	// certificate_lifetime is how long the user's certificate is valid.
+	CertificateLifetime *durationpb.Duration `protobuf:"bytes,12,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *JoinToken) Reset() {
@@ -473,6 +482,27 @@ func (x *JoinToken) GetCreatorCertifiedAt() *timestamppb.Timestamp {
 func (x *JoinToken) GetCreatorTeams() []string {
 	if x != nil {
 		return x.CreatorTeams
+	}
+	return nil
+}
+
+func (x *JoinToken) GetRegistryHosts() []string {
+	if x != nil {
+		return x.RegistryHosts
+	}
+	return nil
+}
+
+func (x *JoinToken) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *JoinToken) GetCertificateLifetime() *durationpb.Duration {
+	if x != nil {
+		return x.CertificateLifetime
 	}
 	return nil
 }
@@ -944,7 +974,7 @@ var File_fanout_catalog_v1_access_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xed\x04\n" +
+	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xed\x04\n" +
 	"\x06Access\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12<\n" +
 	"\bbindings\x18\x02 \x03(\v2 .fanout.catalog.v1.AccessBindingR\bbindings\x120\n" +
@@ -972,7 +1002,7 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\atrusted\x18\x02 \x03(\fR\atrusted\x129\n" +
 	"\n" +
-	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\xe2\x02\n" +
+	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\xeb\x03\n" +
 	"\tJoinToken\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
@@ -984,7 +1014,11 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12L\n" +
 	"\x14creator_certified_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x12creatorCertifiedAt\x12#\n" +
-	"\rcreator_teams\x18\t \x03(\tR\fcreatorTeams\">\n" +
+	"\rcreator_teams\x18\t \x03(\tR\fcreatorTeams\x12%\n" +
+	"\x0eregistry_hosts\x18\n" +
+	" \x03(\tR\rregistryHosts\x12\x12\n" +
+	"\x04user\x18\v \x01(\tR\x04user\x12L\n" +
+	"\x14certificate_lifetime\x18\f \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\">\n" +
 	"\bAddToken\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\"\x1f\n" +
 	"\vDeleteToken\x12\x10\n" +
@@ -1044,6 +1078,7 @@ var file_fanout_catalog_v1_access_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
 	(*Signature)(nil),             // 14: fanout.catalog.v1.Signature
 	(*Budget)(nil),                // 15: fanout.catalog.v1.Budget
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
 }
 var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
 	10, // 0: fanout.catalog.v1.Access.bindings:type_name -> fanout.catalog.v1.AccessBinding
@@ -1059,15 +1094,16 @@ var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
 	13, // 10: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
 	13, // 11: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
 	13, // 12: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
-	4,  // 13: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
-	2,  // 14: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
-	3,  // 15: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
-	0,  // 16: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	16, // 13: fanout.catalog.v1.JoinToken.certificate_lifetime:type_name -> google.protobuf.Duration
+	4,  // 14: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
+	2,  // 15: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
+	3,  // 16: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
+	0,  // 17: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_access_proto_init() }

@@ -1227,7 +1227,10 @@ type Member struct {
 	// Empty: the registry has its own storage.
 	Shared string `protobuf:"bytes,7,opt,name=shared,proto3" json:"shared,omitempty"`
 	// level is the newest feature level that the agent supports; 0: that of the first release.
-	Level         uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
+	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
+	// registry_urls are the addresses under which clients reach the member's registry, such as
+	// "https://gd.example.com:5000". The state machine doesn't use them, and an older agent keeps them as unknown data.
+	RegistryUrls  []string `protobuf:"bytes,9,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1316,6 +1319,13 @@ func (x *Member) GetLevel() uint32 {
 		return x.Level
 	}
 	return 0
+}
+
+func (x *Member) GetRegistryUrls() []string {
+	if x != nil {
+		return x.RegistryUrls
+	}
+	return nil
 }
 
 // GroupSettings are the settings on which all members of a group must agree.
@@ -1664,7 +1674,9 @@ type GroupSite struct {
 	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// registry_type is harbor, oci, embedded or none (a witness).
-	RegistryType  string `protobuf:"bytes,2,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
+	RegistryType string `protobuf:"bytes,2,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
+	// registry_urls are those of the Member.
+	RegistryUrls  []string `protobuf:"bytes,3,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1711,6 +1723,13 @@ func (x *GroupSite) GetRegistryType() string {
 		return x.RegistryType
 	}
 	return ""
+}
+
+func (x *GroupSite) GetRegistryUrls() []string {
+	if x != nil {
+		return x.RegistryUrls
+	}
+	return nil
 }
 
 // Command is an entry of a group's raft log. Kinds of changes are only ever added. An agent stops at an entry
@@ -8518,7 +8537,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xf5\x01\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\x9a\x02\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
@@ -8527,7 +8546,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rregistry_type\x18\x05 \x01(\tR\fregistryType\x12\x18\n" +
 	"\aremoved\x18\x06 \x01(\bR\aremoved\x12\x16\n" +
 	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
-	"\x05level\x18\b \x01(\rR\x05level\"\x99\x03\n" +
+	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
+	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\"\x99\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +
@@ -8559,10 +8579,11 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
 	"\tGroupSite\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12#\n" +
-	"\rregistry_type\x18\x02 \x01(\tR\fregistryType\"\xb6\x01\n" +
+	"\rregistry_type\x18\x02 \x01(\tR\fregistryType\x12#\n" +
+	"\rregistry_urls\x18\x03 \x03(\tR\fregistryUrls\"\xb6\x01\n" +
 	"\aCommand\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +

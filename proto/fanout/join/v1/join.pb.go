@@ -99,7 +99,7 @@ func (x *JoinRequest) GetHops() uint32 {
 	return 0
 }
 
-// Application describes the new site.
+// Application describes the new site or user.
 type Application struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of its group.
@@ -109,7 +109,9 @@ type Application struct {
 	// request is a certificate signing request (PKCS #10, DER). Only its key counts.
 	Request []byte `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`
 	// raft_address is where the other members of the group reach the site: HOST:PORT.
-	RaftAddress   string `protobuf:"bytes,4,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
+	RaftAddress string `protobuf:"bytes,4,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
+	// user is the name of a user who asks for a certificate. Then group, site and raft_address are empty.
+	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -168,6 +170,13 @@ func (x *Application) GetRequest() []byte {
 func (x *Application) GetRaftAddress() string {
 	if x != nil {
 		return x.RaftAddress
+	}
+	return ""
+}
+
+func (x *Application) GetUser() string {
+	if x != nil {
+		return x.User
 	}
 	return ""
 }
@@ -427,9 +436,12 @@ type RenewResponse struct {
 	// chain is the certificate of the site, then those of intermediate authorities (DER).
 	Chain [][]byte `protobuf:"bytes,1,rep,name=chain,proto3" json:"chain,omitempty"`
 	// authorities are the certificates of the authorities that sites trust (DER).
-	Authorities   [][]byte `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Authorities [][]byte `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"`
+	// registry_certificate is for the site's embedded registry (DER). It has the same key and hosts as the first one of
+	// chain, but no identity, and is valid for longer. Empty: the site has no hosts.
+	RegistryCertificate []byte `protobuf:"bytes,3,opt,name=registry_certificate,json=registryCertificate,proto3" json:"registry_certificate,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *RenewResponse) Reset() {
@@ -472,6 +484,13 @@ func (x *RenewResponse) GetChain() [][]byte {
 func (x *RenewResponse) GetAuthorities() [][]byte {
 	if x != nil {
 		return x.Authorities
+	}
+	return nil
+}
+
+func (x *RenewResponse) GetRegistryCertificate() []byte {
+	if x != nil {
+		return x.RegistryCertificate
 	}
 	return nil
 }
@@ -595,12 +614,13 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\vapplication\x18\x01 \x01(\fR\vapplication\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\fR\x05token\x12\x1c\n" +
 	"\tsignature\x18\x03 \x01(\fR\tsignature\x12\x12\n" +
-	"\x04hops\x18\x04 \x01(\rR\x04hops\"t\n" +
+	"\x04hops\x18\x04 \x01(\rR\x04hops\"\x88\x01\n" +
 	"\vApplication\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
-	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\"\x98\x04\n" +
+	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"\x98\x04\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -622,10 +642,11 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\fRenewRequest\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\x12\n" +
-	"\x04hops\x18\x03 \x01(\rR\x04hops\"G\n" +
+	"\x04hops\x18\x03 \x01(\rR\x04hops\"z\n" +
 	"\rRenewResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
-	"\vauthorities\x18\x02 \x03(\fR\vauthorities\"H\n" +
+	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x121\n" +
+	"\x14registry_certificate\x18\x03 \x01(\fR\x13registryCertificate\"H\n" +
 	"\x14CopyAuthorityRequest\x120\n" +
 	"\x04have\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.AuthorityR\x04have\"g\n" +
 	"\x15CopyAuthorityResponse\x12\"\n" +

@@ -1,0 +1,76 @@
+package join
+
+import (
+	"bytes"
+	"cmp"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/serving"
+	"github.com/fanout-io/fanout/pkg/identity"
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+)
+
+// certificate is the verified certificate in an answer.
+type certificate struct {
+	chain       []*x509.Certificate
+	told        []*x509.Certificate // the authorities in the answer
+	trusted     []*x509.Certificate // those of them that the token vouches for
+	trustDomain string
+}
+
+// verify returns the certificate in an answer, if it is for an identity and a key.
+func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key crypto.Signer) (*certificate, error) {
+	chain, err := ParseChain(res.GetChain())
+	if err != nil {
+		return nil, fmt.Errorf("reading the certificate: %w", err)
+	}
+	told, err := ParseChain(res.GetAuthorities())
+	if err != nil {
+		return nil, fmt.Errorf("reading the authorities: %w", err)
+	}
+	// The answer came through other agents: it counts only if an authority that the token names has signed it.
+	id, td, err := identity.VerifyPinned(slices.Concat(chain, told), e.Authorities)
+	if err != nil {
+		return nil, fmt.Errorf("the certificate in the answer can't be used: %w", err)
+	}
+	if id != want {
+		return nil, fmt.Errorf("the certificate in the answer is for %s, not for %s", id, want)
+	}
+	if own, ok := key.Public().(*ecdsa.PublicKey); !ok || !own.Equal(chain[0].PublicKey) {
+		return nil, errors.New("the certificate in the answer is for another key")
+	}
+	trusted := identity.Adopt(told, slices.DeleteFunc(slices.Clone(told), func(c *x509.Certificate) bool {
+		return !slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(c)) })
+	}))
+	return &certificate{chain, told, trusted, td}, nil
+}
+
+func (c *certificate) write(dir string) error {
+	if err := atomicfile.Replace(filepath.Join(dir, identity.CACertFile), identity.EncodePEM(c.trusted), 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Replace(filepath.Join(dir, identity.CertFile), identity.EncodePEM(c.chain), 0o600)
+}
+
+// checkDir returns an error if a directory has the certificate of somebody else.
+func checkDir(dir string, want identity.ID) error {
+	certs, err := serving.ReadCertificates(filepath.Join(dir, identity.CertFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if len(certs) == 0 {
+		return nil
+	}
+	if id, _, err := identity.CertID(certs[0]); err != nil || id != want {
+		return fmt.Errorf("%s has the certificate of %s, which is not overwritten", dir, cmp.Or(id.String(), "something else"))
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package join
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/fanout-io/fanout/pkg/identity"
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+)
+
+// EnrollUser gets a certificate for a user instead of Site, and returns the address that has answered. It writes the
+// files that identity.Issue writes, in place of the user's earlier ones. After an interruption, call it again.
+func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address string, err error) {
+	id := identity.ID{User: user}
+	if err := id.Validate(); err != nil {
+		return "", err
+	}
+	if e.Addresses, err = withPorts(e.Addresses); err != nil {
+		return "", err
+	}
+	// Each token gets a new key, since the earlier one may have been stolen.
+	next := identity.KeyFile + "." + TokenID(e.Token.Key())
+	has := func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dir, name))
+		return err == nil
+	}
+	if err = checkDir(dir, id); !has(identity.CertFile) && !has(next) && (has(identity.KeyFile) || has(identity.CACertFile)) {
+		err = fmt.Errorf("%s has another %s or %s, which is not overwritten", dir, identity.KeyFile, identity.CACertFile)
+	}
+	if err != nil {
+		return "", fmt.Errorf("%w; choose another directory with --out", err)
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	next = filepath.Join(dir, next)
+	key, err := identity.OwnKey(next)
+	if err != nil {
+		return "", err
+	}
+	req, err := newRequest(e.Token, key, &joinv1.Application{User: user})
+	if err != nil {
+		return "", err
+	}
+	anySite := func(agent identity.ID) error { return Related(agent.Group)(agent) }
+	res, joined, err := apply(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
+	if err != nil && !errors.Is(err, ErrNoAnswer) { // otherwise the token may belong to this key now
+		err = errors.Join(err, os.Remove(next))
+	}
+	if err != nil {
+		return "", err
+	}
+	cert, err := e.verify(res, id, key)
+	if err != nil {
+		return "", err
+	}
+	if err := cert.write(dir); err != nil {
+		return "", err
+	}
+	return joined.addr, os.Rename(next, filepath.Join(dir, identity.KeyFile))
+}
