@@ -116,7 +116,7 @@ var actions = map[string]string{
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",
 	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
 	"seed export": "ReadSeed", "seed import": "ImportSeed",
-	"token create": "CreateToken", "token delete": "DeleteToken",
+	"token create": "CreateToken", "token create --user": "CreateToken", "token delete": "DeleteToken",
 	"epoch accept": "AcceptEpoch", "audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 }
 
@@ -133,8 +133,11 @@ func verbOf(command, group string) access.Verb {
 		"SteerRollout": &adminv1.SteerRolloutRequest{Verb: strings.TrimPrefix(command, "rollout ")},
 		"Revoke":       &adminv1.RevokeRequest{Undo: command == "ca unrevoke"},
 	}[method]
-	if command == "ca revoke user" {
+	switch command {
+	case "ca revoke user":
 		request = &adminv1.RevokeRequest{User: "anybody"}
+	case "token create --user":
+		request = &adminv1.CreateTokenRequest{User: "anybody"}
 	}
 	service := "/fanout.admin.v1.AdminService/"
 	if strings.HasPrefix(command, "seed ") {
@@ -202,7 +205,7 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, about s
 func permission(t *catalogv1.Access, p access.Person, command, about, group string) view.Permission {
 	act := access.Action{Verb: verbOf(command, cmp.Or(about, group)), Group: group}
 	switch {
-	case about == "", command == "ca revoke user":
+	case about == "", command == "ca revoke user", command == "token create --user":
 	case act.Verb == access.Publish || act.Verb == access.Approve:
 		repository, _, _ := strings.Cut(about, ":")
 		act.Repositories = []string{repository}

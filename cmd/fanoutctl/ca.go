@@ -90,19 +90,11 @@ a certificate, issue it again to the same directory; agents reload the files aut
 			if err := identity.Issue(caDir, id, identity.IssueOptions{TTL: time.Duration(ttl), DNS: dns, IPs: ips, OutDir: out}); err != nil {
 				return err
 			}
-			f := identity.Files{Cert: filepath.Join(out, identity.CertFile),
-				Key: filepath.Join(out, identity.KeyFile), CA: filepath.Join(out, identity.CACertFile)}
-			s, err := identity.Load(f, nil) // check that the new files can be loaded
+			doc, err := certificateIn(out)
 			if err != nil {
 				return err
 			}
-			uri, err := s.ID().URI(s.TrustDomain())
-			if err != nil {
-				return err
-			}
-			end := s.NotAfter().UTC()
-			return a.print(view.Certificate{SchemaVersion: view.SchemaVersion, ID: uri, Cert: f.Cert,
-				Key: f.Key, CA: f.CA, NotAfter: &end})
+			return a.print(doc)
 		},
 	}
 	f := cmd.Flags()
@@ -117,6 +109,19 @@ a certificate, issue it again to the same directory; agents reload the files aut
 	require(cmd, "ca-dir", "out")
 	exclusive(cmd, "site", "user")
 	return cmd
+}
+
+// certificateIn describes the certificate in a directory, after checking that its files can be loaded.
+func certificateIn(dir string) (view.Certificate, error) {
+	f := identity.Files{Cert: filepath.Join(dir, identity.CertFile),
+		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}
+	s, err := identity.Load(f, nil)
+	if err != nil {
+		return view.Certificate{}, err
+	}
+	uri, err := s.ID().URI(s.TrustDomain())
+	end := s.NotAfter().UTC()
+	return view.Certificate{SchemaVersion: view.SchemaVersion, ID: uri, Cert: f.Cert, Key: f.Key, CA: f.CA, NotAfter: &end}, err
 }
 
 // require marks flags as required. They must exist.

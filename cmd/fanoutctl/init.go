@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/abspath"
 	"github.com/fanout-io/fanout/internal/grouppath"
 	"github.com/fanout-io/fanout/internal/service"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/internal/shell"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -33,6 +34,8 @@ type firstSite struct {
 	join.Site
 	user     string
 	password string // of the registry, as typed; it is written to a file
+	// pushPassword is the file with the user's password for the agent's own registry; "": none is created.
+	pushPassword string
 	// print only the configuration.
 	print              bool
 	asked              bool // the user answers questions
@@ -64,10 +67,13 @@ records, and who may do what. You become the administrator: the command creates 
 context of fanoutctl that uses it. As root under systemd it also sets up the service fanoutd, unless you
 choose another --dir.
 
+The agent's own registry serves only this machine. With --registry-host it serves the network, over HTTPS:
+anybody there can pull, and you get a password with which you push.
+
 All other sites join with "fanoutctl token create". An existing configuration is never overwritten. Move
 trust/root.key to a safe place; it is only needed to replace the signing key.`,
 		Example: `  fanoutctl init
-  fanoutctl init --site hq-a --registry embedded
+  fanoutctl init --site hq-a --registry-host hq.example.com
   fanoutctl init --site hq-a --registry https://harbor.example.com --registry-username 'robot$fanout' \
     --registry-password-file /etc/fanout/registry-password`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
@@ -90,6 +96,7 @@ trust/root.key to a safe place; it is only needed to replace the signing key.`,
 	f.StringVar(&s.TrustDomain, "trust-domain", "fanout.internal", "name of the fabric in all certificates")
 	f.StringVar(&s.user, "user", defaultUser(a.env), "your name, as administrator")
 	registryFlags(f, &s.Registry)
+	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
 	f.StringVar(&settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&s.print, "print", false, "write the configuration to standard output, and nothing else")
 	f.BoolVar(&s.noStart, "no-start", false, "do not start the service")
@@ -155,6 +162,10 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	if err := a.adoptFiles(ctx, s); err != nil {
 		return err
 	}
+	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
+		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
+		s.pushPassword = filepath.Join(filepath.Dir(s.certificate().Cert), "password")
+	}
 	text, err := s.Config()
 	if err != nil {
 		return err
@@ -177,6 +188,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	a.addContext(s)
 	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: s.file(), User: s.user,
 		Address: s.Host, Registry: s.RegistryAddress(), RegistryType: s.Registry.Type}
+	doc.Clients, doc.PasswordFile = serving.Clients(s.config), s.pushPassword
 	s.addNextSteps(&doc)
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,10 +11,13 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/crypto/bcrypt"
+
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/hosts"
 	"github.com/fanout-io/fanout/internal/service"
 	"github.com/fanout-io/fanout/internal/shell"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -36,14 +40,17 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := identity.InitCA(s.Authority, s.TrustDomain); err != nil && !errors.Is(err, identity.ErrExists) {
 		return err
 	}
-	for _, x := range []struct {
-		id  identity.ID
-		out string
-		ttl time.Duration
-	}{{identity.ID{Group: s.Group, Site: s.Name}, s.Dir, config.DefaultCertificate}, {identity.ID{User: s.user}, filepath.Dir(s.certificate().Cert), adminTTL}} {
-		if err := identity.Issue(s.Authority, x.id, identity.IssueOptions{OutDir: x.out, TTL: x.ttl}); err != nil {
-			return err
-		}
+	names, ips := hosts.Split(s.RegistryHosts)
+	if err := identity.Issue(s.Authority, identity.ID{Group: s.Group, Site: s.Name},
+		identity.IssueOptions{OutDir: s.Dir, TTL: config.DefaultCertificate, DNS: names, IPs: ips}); err != nil {
+		return err
+	}
+	if err := identity.Issue(s.Authority, identity.ID{User: s.user},
+		identity.IssueOptions{OutDir: filepath.Dir(s.certificate().Cert), TTL: adminTTL}); err != nil {
+		return err
+	}
+	if err := s.writeLogin(); err != nil {
+		return err
 	}
 	trusted := filepath.Join(s.Dir, "trust")
 	if _, err := os.Lstat(filepath.Join(trusted, signingKeyFile)); errors.Is(err, fs.ErrNotExist) {
@@ -77,6 +84,25 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	return atomicfile.Create(s.file(), text, 0o600)
 }
 
+// writeLogin gives the administrator a password for the agent's own registry, unless there is a file of users.
+func (s *firstSite) writeLogin() error {
+	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); s.pushPassword == "" || err == nil {
+		if config.Readable(s.pushPassword) != nil { // it is not from an earlier attempt
+			s.pushPassword = ""
+		}
+		return nil
+	}
+	password := rand.Text()
+	hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost) // nobody guesses 128 random bits
+	if err != nil {
+		return err
+	}
+	if err := atomicfile.Replace(s.pushPassword, []byte(password+"\n"), 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Create(s.Registry.Auth.Htpasswd, fmt.Appendf(nil, "%s:%s\n", s.user, hash), 0o600)
+}
+
 // certificate returns the files of the administrator's certificate.
 func (s *firstSite) certificate() userconf.TLS {
 	in := func(name string) string { return filepath.Join(s.Dir, "users", s.user, name) }
@@ -85,22 +111,27 @@ func (s *firstSite) certificate() userconf.TLS {
 
 // addContext gives fanoutctl a context for the new site. The site works without one, so an error is only reported.
 func (a *app) addContext(s *firstSite) {
-	name := ""
-	err := a.changeConfig(func(conf *userconf.File) error {
-		name = freeContext(conf, s.Name, s.certificate().Cert)
-		conf.Contexts[name] = userconf.Context{Server: s.FabricAddress(), TLS: s.certificate()}
-		conf.Current = name
-		return nil
-	})
+	name, err := a.useContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.certificate()})
 	switch {
 	case err != nil:
 		a.found(s, fmt.Sprintf("fanoutctl has no context for the new site: %v. On this machine, use it with --server unix:%s",
 			err, shell.Quote(filepath.Join(s.DataDir, "fanoutd.sock"))))
-		return
 	case name != s.Name:
 		a.found(s, fmt.Sprintf("fanoutctl has another context %s already, so that of the new site is %s.", s.Name, name))
 	}
-	userconf.KnownIn(userconf.Path(a.env)).Forget(s.FabricAddress())
+}
+
+// useContext adds a context and makes it the current one. It returns its name, which differs if the wanted one is taken.
+func (a *app) useContext(want string, c userconf.Context) (name string, err error) {
+	err = a.changeConfig(func(conf *userconf.File) error {
+		name = freeContext(conf, want, c.TLS.Cert)
+		conf.Contexts[name], conf.Current = c, name
+		return nil
+	})
+	if err == nil {
+		userconf.KnownIn(userconf.Path(a.env)).Forget(c.Server)
+	}
+	return name, err
 }
 
 // freeContext returns the name for the context of a new site. It replaces only one with the same certificate, which is from an

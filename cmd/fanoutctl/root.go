@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -78,6 +79,7 @@ func (a *app) commands() []commandGroup {
 		{"Administration Commands:", []*cobra.Command{
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.catalogCommand(), a.epochCommand(), a.accessCommand(),
 			a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(), a.seedCommand(),
+			a.mirrorCommand(),
 		}},
 	}
 }
@@ -85,7 +87,8 @@ func (a *app) commands() []commandGroup {
 // otherCommands returns the commands that the help lists last.
 func (a *app) otherCommands() []*cobra.Command {
 	return []*cobra.Command{
-		a.loginCommand(), a.logoutCommand(), a.configCommand(), a.versionCommand(), a.demoCommand(), a.savingsCommand(),
+		a.joinCommand(), a.loginCommand(), a.logoutCommand(), a.configCommand(),
+		a.versionCommand(), a.demoCommand(), a.savingsCommand(),
 	}
 }
 
@@ -347,6 +350,10 @@ func (a *app) textOf(doc texter, c screen.Caps) string {
 	s := styleOf(c)
 	s.All = a.flags.all
 	s.Fold = c.Terminal && !s.All && a.folds
+	switch doc.(type) {
+	case view.NewToken, view.FirstSite, *mirror.Mirror: // people copy these lines, so only the terminal may break them
+		return doc.Text(s)
+	}
 	return view.Fit(doc.Text(s), s.Width)
 }
 

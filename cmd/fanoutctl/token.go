@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -19,29 +21,52 @@ import (
 func (a *app) tokenCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "token",
-		Short: "Let new sites join",
-		Long: `Let new sites join the fabric. Headquarters needs an authority for that: see authority.dir in its
-configuration.`,
+		Short: "Let new sites and users join",
+		Long: `Let new sites, people and pipelines join the fabric. Headquarters needs an authority for that: see
+authority.dir in its configuration.`,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a
   fanoutctl token list`,
 	}, a.tokenCreateCommand(), a.tokenListCommand(), a.tokenDeleteCommand())
 }
 
+const registryHostHelp = "name or IP address under which the agent's own registry serves its network; can be repeated " +
+	"(default: only its machine can pull)"
+
 func (a *app) tokenCreateCommand() *cobra.Command {
-	var ttl days
+	var ttl, certTTL days
 	req := &adminv1.CreateTokenRequest{}
 	cmd := &cobra.Command{
-		Use:   "create --group GROUP --site SITE",
-		Short: "Print the command with which a new site joins",
+		Use:   "create (--group GROUP --site SITE | --user USER)",
+		Short: "Print the command with which a new site or user joins",
 		Long: `Print one line to run on the machine of the new site. The token in it works once, and only for this site.
 The group may be new. If it exists, the site becomes another member of it.
 
-A site that lost its disk, or whose certificate was revoked, joins again in the same way.`,
-		Example: `  fanoutctl token create --group hq/guangdong --site gd-a
+A site that lost its disk, or whose certificate was revoked, joins again in the same way.
+
+With --registry-host, the site's embedded registry serves its network over HTTPS. Anybody there can pull, and
+nobody can push without a login. A host that another site has is refused.
+
+With --user, the line gives a person or a pipeline a certificate. Only an admin of headquarters can create it.
+The access file decides which roles the user has.`,
+		Example: `  fanoutctl token create --group hq/guangdong --site gd-a --registry-host gd.example.com
+  fanoutctl token create --user carol
   ssh gd-a.example.com "$(fanoutctl token create --group hq/guangdong --site gd-a --ttl 1h)"`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
+		PreRun: func(cmd *cobra.Command, _ []string) {
+			if req.User == "" {
+				require(cmd, "group", "site")
+			}
+		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			switch forSite := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0; {
+			case req.User != "" && forSite:
+				return wrongUsage("--user can't be used with --group, --site or --registry-host", "The access file limits a user to groups.")
+			case req.User == "" && certTTL != 0:
+				return wrongUsage("--cert-ttl is only for --user", "The certificates of sites renew themselves.")
+			case certTTL != 0:
+				req.CertificateLifetime = durationpb.New(time.Duration(certTTL))
+			}
 			token := join.NewToken()
 			req.Key = token.Key()
 			if ttl != 0 {
@@ -52,14 +77,22 @@ A site that lost its disk, or whose certificate was revoked, joins again in the 
 				if err != nil {
 					return err
 				}
+				if hosts := r.GetToken().GetRegistryHosts(); len(hosts) > 0 {
+					fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+"."))
+				} else if len(req.RegistryHosts) > 0 {
+					return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
+				}
+				a.printWarnings(r.GetWarnings())
 				return a.print(view.NewTokenOf(r, string(token)))
 			})
 		},
 	}
-	cmd.Flags().StringVar(&req.Group, "group", "", "path of the site's group, such as hq/guangdong (required)")
-	cmd.Flags().StringVar(&req.Site, "site", "", "name of the site (required)")
+	cmd.Flags().StringVar(&req.Group, "group", "", "path of the site's group, such as hq/guangdong")
+	cmd.Flags().StringVar(&req.Site, "site", "", "name of the site")
 	cmd.Flags().Var(&ttl, "ttl", "how long the token can be used, such as 2d or 1h (default 24h)")
-	require(cmd, "group", "site")
+	cmd.Flags().StringSliceVar(&req.RegistryHosts, "registry-host", nil, registryHostHelp)
+	cmd.Flags().StringVar(&req.User, "user", "", "name of a person or a pipeline, instead of a site")
+	cmd.Flags().Var(&certTTL, "cert-ttl", "how long the user's certificate is valid (default 90d)")
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
 }

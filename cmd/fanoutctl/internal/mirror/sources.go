@@ -1,0 +1,195 @@
+package mirror
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/hosts"
+	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// Options say which files are wanted.
+type Options struct {
+	// Site is a site, or the path of a group.
+	Site string
+	// Runtime is one of Runtimes.
+	Runtime string
+	// Names replace those of headquarters' registries.
+	Names []string
+	// Address replaces that of the site's registry.
+	Address string
+	// Parent adds the registries of the group above.
+	Parent bool
+	// Authority returns the authorities of a site's registry (DER), or for "" those of the fabric.
+	Authority func(site string) ([][]byte, error)
+}
+
+// New returns the files for the nodes of a site in a tree.
+func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
+	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime}
+	groups := map[string]*adminv1.TreeGroup{}
+	for _, g := range tree {
+		groups[g.GetGroup()] = g
+	}
+	own := groups[o.Site]
+	for _, g := range tree {
+		if slices.ContainsFunc(g.GetMembers(), func(s *adminv1.TreeMember) bool { return s.GetSite() == o.Site }) {
+			own = g
+		}
+	}
+	if own == nil {
+		return nil, &advice.Problem{What: fmt.Sprintf("this agent knows no site or group %q", o.Site),
+			Hint: "To list them, run: fanoutctl tree"}
+	}
+	if err := m.addGroup(own, o); err != nil {
+		return nil, err
+	}
+	if above := grouppath.Parent(own.GetGroup()); o.Parent {
+		if groups[above] == nil {
+			return nil, &advice.Problem{What: "this agent knows no group above " + own.GetGroup(),
+				Hint: "Leave out --parent, or ask an agent of a group above."}
+		}
+		if err := m.addGroup(groups[above], Options{Authority: o.Authority}); err != nil {
+			return nil, err
+		}
+		m.warn("nodes get from %s what %s lacks. That bypasses the wave, the freezes and the subscription of %[2]s, and "+
+			"each node pulls whole layers over its link, outside its budget", above, own.GetGroup())
+	}
+	if err := m.setNames(groups[grouppath.Headquarters(own.GetGroup())], o.Names); err != nil {
+		return nil, err
+	}
+	runtimes[o.Runtime](m)
+	if slices.ContainsFunc(m.Sources, func(s Source) bool { return !s.embedded }) {
+		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
+	}
+	return m, nil
+}
+
+// setNames sets the registries in the names of images: those given, or else those of headquarters.
+func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
+	if len(names) == 0 {
+		for _, s := range hq.GetMembers() {
+			names = append(names, urlsOf(s)...)
+		}
+	}
+	for _, name := range names {
+		u, err := parseAddress(name)
+		if err != nil {
+			return fmt.Errorf("--name: %w", err)
+		}
+		if !slices.Contains(m.Names, u.Host) {
+			m.Names = append(m.Names, u.Host)
+		}
+	}
+	if len(m.Names) == 0 {
+		return &advice.Problem{What: "this agent knows no host name of headquarters' registry",
+			Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000"}
+	}
+	return nil
+}
+
+// addGroup adds the registries of a group, first that of the chosen site.
+func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
+	members := slices.DeleteFunc(slices.Clone(g.GetMembers()), func(s *adminv1.TreeMember) bool { return s.GetRegistryType() == "none" })
+	if i := slices.IndexFunc(members, func(s *adminv1.TreeMember) bool { return s.GetSite() == o.Site }); i > 0 {
+		members[0], members[i] = members[i], members[0]
+	}
+	found := false
+	for i, member := range members {
+		urls := urlsOf(member)
+		if o.Address != "" && i == 0 {
+			urls = []string{o.Address}
+		}
+		if len(urls) == 0 {
+			m.warn("%s is left out, because no address is known at which nodes reach its registry", member.GetSite())
+			continue
+		}
+		if err := m.addSite(member, urls[0], o); err != nil {
+			return fmt.Errorf("the registry of %s: %w", member.GetSite(), err)
+		}
+		found = true
+	}
+	if !found {
+		return &advice.Problem{What: g.GetGroup() + " has no registry that other machines are known to reach",
+			Hint: "An embedded registry needs a host name: see --registry-host in docs/clusters.md.\n" +
+				"If the nodes can reach it already, name it with --address."}
+	}
+	return nil
+}
+
+func (m *Mirror) addSite(member *adminv1.TreeMember, address string, o Options) error {
+	u, err := parseAddress(address)
+	if err != nil || slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == u.Host }) { // members can share one
+		return err
+	}
+	s := Source{Site: member.GetSite(), URL: u.Scheme + "://" + u.Host, host: u.Host, embedded: member.GetRegistryType() == "embedded"}
+	for _, r := range member.GetRegistryNames() {
+		s.rules = append(s.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
+	}
+	if !hosts.Remote(u.Hostname()) {
+		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", s.Site, s.URL)
+	}
+	if member.GetRegistry() == "" {
+		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", s.Site)
+	}
+	if u.Scheme == "https" {
+		s.authority, err = m.authorityOf(s, o)
+	}
+	m.Sources = append(m.Sources, s)
+	return err
+}
+
+// authorityOf returns the authorities of a registry. For a site that can't be asked, they are the usual ones.
+func (m *Mirror) authorityOf(s Source, o Options) (text string, err error) {
+	certs, err := o.Authority(s.Site)
+	if err != nil {
+		m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
+			"command again later: %v", s.Site, err)
+		if !s.embedded {
+			return "", nil
+		}
+		certs, err = o.Authority("")
+	}
+	for _, der := range certs {
+		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+		if c, err := x509.ParseCertificate(der); err == nil && s.embedded && len(certs) == 1 && c.MaxPathLenZero {
+			m.warn("after 'fanoutctl ca rotate', nodes refuse %s until they get these files again, because its authority "+
+				"allows no successor; see docs/upgrade.md", s.Site)
+		}
+	}
+	return text, err
+}
+
+// urlsOf returns the addresses of a site's registry. If other machines can reach some, it returns only those.
+func urlsOf(s *adminv1.TreeMember) []string {
+	urls := s.GetRegistryUrls()
+	if len(urls) == 0 && s.GetRegistryType() != "embedded" { // its agent is older
+		urls = strings.Fields(s.GetRegistry())
+	}
+	if remote := slices.DeleteFunc(slices.Clone(urls), func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) }); len(remote) > 0 {
+		return remote
+	}
+	return urls
+}
+
+// parseAddress parses the address of a registry. Its host is then safe in a path and in each format.
+func parseAddress(address string) (*url.URL, error) {
+	scheme, host, found := strings.Cut(strings.ToLower(strings.TrimSuffix(address, "/")), "://")
+	if !found {
+		scheme, host = "https", scheme
+	}
+	u, err := url.Parse(scheme + "://" + host)
+	if err != nil || u.Host != host || strings.HasSuffix(host, ":") || !hosts.Valid(u.Hostname()) || scheme != "https" && scheme != "http" {
+		return nil, fmt.Errorf("%.300q is not the address of a registry; write a host and perhaps a port, such as "+
+			"registry.example.com:5000", address)
+	}
+	return u, nil
+}

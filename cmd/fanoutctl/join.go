@@ -1,0 +1,91 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/pkg/agent"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+func (a *app) joinCommand() *cobra.Command {
+	var user, token, out string
+	var sums []string
+	cmd := &cobra.Command{
+		Use:   "join ADDRESS... --user USER --token TOKEN --authority CHECKSUM",
+		Short: "Get the certificate of a person or a pipeline",
+		Long: `Get a user's certificate, and use it from now on as the current context. An admin prints the whole command
+with "fanoutctl token create --user USER". It works once. The private key is made here.
+
+For a pipeline, add --out. The command then writes tls.crt, tls.key and ca.crt there, and changes no context.
+
+If you can't reach headquarters, replace the addresses by that of any other agent.`,
+		Example: `  fanoutctl join hq-a.example.com:7400 --user carol \
+    --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...`,
+		Args: args(1, 64, "the ADDRESS of an agent"), ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, addresses []string) error {
+			e := &join.Enrollment{Addresses: addresses, Dial: agent.Dial()}
+			if err := e.ParseFlags(token, sums); err != nil {
+				return wrongUsage(err.Error(), "")
+			}
+			ctx, cancel := a.bounded(cmd.Context())
+			defer cancel()
+			return a.joinAs(ctx, e, user, out)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&user, "user", "", "name of the user (required)")
+	f.StringVar(&token, "token", "", "token for this user (required)")
+	f.StringArrayVar(&sums, "authority", nil, "checksum of the fabric's authority (required)")
+	f.StringVar(&out, "out", "", "directory to write to, instead of adding a context")
+	require(cmd, "user", "token", "authority")
+	return cmd
+}
+
+// joinAs gets a user's certificate. Without a directory for it, it adds a context.
+func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) error {
+	dir := out
+	if path := userconf.Path(a.env); out == "" {
+		if path == "" {
+			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
+		}
+		if _, err := userconf.Load(path); err != nil { // before the token is used
+			return &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+		}
+		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, e.Authorities[0])) // one for each fabric
+	}
+	server, err := e.EnrollUser(ctx, user, dir)
+	if errors.Is(err, join.ErrNoAnswer) {
+		return &advice.Problem{What: err.Error(), Hint: "Run the same command again when an agent can be reached.", Err: err}
+	}
+	if err != nil {
+		return err
+	}
+	doc, err := certificateIn(dir)
+	if err != nil {
+		return err
+	}
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	if out != "" {
+		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n", server)
+		return nil
+	}
+	_, domain, _ := identity.ParseID(doc.ID)
+	name, err := a.useContext(cmp.Or(strings.TrimLeft(user, "._-"), "user"), userconf.Context{Server: server,
+		TLS: userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}})
+	if err == nil {
+		fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
+	}
+	return err
+}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// authorityTime is how long a site may take to name its certificate authority.
+const authorityTime = 15 * time.Second
+
+func (a *app) mirrorCommand() *cobra.Command {
+	var o mirror.Options
+	var dir string
+	runtimes := strings.Join(mirror.Runtimes(), ", ")
+	cmd := &cobra.Command{
+		Use:   "mirror SITE --runtime RUNTIME",
+		Short: "Print the files with which a cluster's nodes pull from their site",
+		Long: `Print the files with which nodes pull the images of headquarters from a site, and say where they go. An image
+then has the same name everywhere. The other registries of the site's group follow, in case the site is down.
+
+Nodes never fall back to headquarters, because that would bypass waves, freezes and budgets.
+
+--dir writes the files below a directory that stands for the root of a node. It replaces only files that this
+command wrote.`,
+		Example: `  fanoutctl mirror sz-a --runtime containerd
+  fanoutctl mirror sz-a --runtime k3s --dir sz-nodes
+  fanoutctl mirror sz-a --runtime podman --name harbor.example.com --dir /`,
+		Args: args(1, 1, "one SITE"), ValidArgsFunction: a.completeSites(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.Site = args[0]; !slices.Contains(mirror.Runtimes(), o.Runtime) {
+				return wrongUsage(fmt.Sprintf("--runtime %q is not known", o.Runtime), "Use one of "+runtimes+".")
+			}
+			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				m, err := askMirror(ctx, c, o)
+				if err == nil && dir != "" {
+					err = m.Write(dir)
+				}
+				if err != nil {
+					return err
+				}
+				defer a.printWarnings(m.Warnings)
+				return a.print(m)
+			})
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.Runtime, "runtime", "", "container runtime of the nodes: "+runtimes+" (required)")
+	f.StringVar(&dir, "dir", "", "write the files below this directory")
+	f.StringSliceVar(&o.Names, "name", nil, "registry in the names of your images, as HOST[:PORT]; can be repeated (default: those of headquarters)")
+	f.StringVar(&o.Address, "address", "", "address at which the nodes reach the site's registry (default: what the site reports)")
+	f.BoolVar(&o.Parent, "parent", false, "let nodes pull from the group above what the site lacks; that bypasses the site's wave, freezes and budget")
+	require(cmd, "runtime")
+	a.completeFlag(cmd, "runtime", cobra.FixedCompletions(mirror.Runtimes(), noFiles))
+	return cmd
+}
+
+// askMirror asks an agent for what the files need.
+func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror.Mirror, error) {
+	tree, err := oneTree(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	o.Authority = func(site string) ([][]byte, error) {
+		ctx, cancel := context.WithTimeout(ctx, authorityTime)
+		defer cancel()
+		r, err := c.RegistryAuthority(ctx, &adminv1.RegistryAuthorityRequest{Site: site})
+		switch status.Code(err) {
+		case codes.OK:
+			return r.GetCertificates(), nil
+		case codes.Unimplemented:
+			return nil, errors.New("an agent on the way is too old; upgrade it")
+		}
+		return nil, errors.New(status.Convert(err).Message())
+	}
+	m, err := mirror.New(tree.GetGroups(), o)
+	return m, cmp.Or(ctx.Err(), err)
+}
