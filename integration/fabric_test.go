@@ -44,13 +44,6 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	if ref := os.Getenv(pushEnv); ref != "" {
-		if err := pushRandom(ref); err != nil {
-			fmt.Fprintln(os.Stderr, "pushing:", err)
-			os.Exit(1)
-		}
-		return
-	}
 	flag.Parse()
 	if err := errors.Join(noteSources(), build()); err != nil {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)

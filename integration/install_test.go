@@ -1,257 +1,212 @@
 package integration
 
 import (
-	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/crane"
-	"github.com/google/go-containerregistry/pkg/v1/random"
+	ggcr "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
 )
 
-// pushEnv makes this test binary push an image to the registry at its value instead of running tests, to be run within
-// the network of a host.
-const pushEnv = "FANOUT_TEST_PUSH"
+// hqRegistry is headquarters' registry in README.md.
+const hqRegistry = "hq.example.com:5000"
 
-// pushRandom is the main function of a process that pushes.
-func pushRandom(ref string) error {
-	img, err := random.Image(1<<12, 2)
-	if err != nil {
-		return err
-	}
-	return crane.Push(img, ref)
-}
-
-// cable is a network of its own. Hosts are connected to it and to nothing else.
-type cable struct {
-	t     *testing.T
-	pid   int
-	hosts int
-}
-
-// host is like a machine: it has its own network, processes, name, /etc, /var, /run and home directory.
-type host struct {
-	t    *testing.T
-	name string
-	pid  int
-}
-
-// namespace starts a process that keeps new namespaces until the test ends. The script runs in them.
-func namespace(t testing.TB, flags uintptr, script string) (pid int, err error) {
-	t.Helper()
-	cmd := exec.Command("sh", "-ec", script+"\necho ready; exec cat")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | flags, Unshareflags: syscall.CLONE_NEWNS}
-	var errs bytes.Buffer
-	cmd.Stderr = &errs
-	end, err := cmd.StdinPipe()
-	if err != nil {
-		return 0, err
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return 0, err
-	}
-	if err := cmd.Start(); err != nil {
-		return 0, err
-	}
-	t.Cleanup(func() {
-		_ = end.Close() // also when this process is killed
-		_ = cmd.Wait()  // process 1 of a namespace takes all others there with it
-	})
-	if n, err := out.Read(make([]byte, 16)); n == 0 {
-		_ = cmd.Wait()
-		return 0, fmt.Errorf("%w: %s", err, errs.String())
-	}
-	return cmd.Process.Pid, nil
-}
-
-// newCable skips the test where namespaces can't be made.
-func newCable(t *testing.T) *cable {
-	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("this test makes network namespaces, which needs root")
-	}
-	pid, err := namespace(t, 0, "ip link add cable type bridge; ip link set cable up")
-	if err != nil {
-		t.Skipf("this test makes network namespaces, which is not possible here: %v", err)
-	}
-	return &cable{t: t, pid: pid}
-}
-
-// host adds a host without DNS. As on many machines, its name leads to a loopback address, and Docker has an address.
-func (c *cable) host(name string) *host {
-	c.t.Helper()
-	c.hosts++
-	dir := c.t.TempDir()
-	for _, d := range []string{"etc", "var/lib", "run", "root"} {
-		if err := os.MkdirAll(filepath.Join(dir, d), 0o755); err != nil {
-			c.t.Fatal(err)
-		}
-	}
-	if err := os.WriteFile(filepath.Join(dir, "etc", "hosts"), []byte("127.0.0.1 localhost\n127.0.1.1 "+name+"\n"), 0o644); err != nil {
-		c.t.Fatal(err)
-	}
-	pid, err := namespace(c.t, syscall.CLONE_NEWPID|syscall.CLONE_NEWUTS, fmt.Sprintf(`
-		hostname %s
-		mount --bind %s /usr/local/bin
-		for d in etc var run root; do mount --bind %s/$d /$d; done
-		mount -t proc proc /proc
-		ip link set lo up
-		ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up`, name, binaries, dir))
-	if err != nil {
-		c.t.Skipf("this test makes hosts of namespaces, which is not possible here: %v", err)
-	}
-	h := &host{t: c.t, name: name, pid: pid}
-	for _, x := range []struct {
-		pid    int
-		script string
-	}{
-		{c.pid, fmt.Sprintf("ip link add port%d type veth peer name eth%[1]d; ip link set port%[1]d master cable up; ip link set eth%[1]d netns %d", c.hosts, pid)},
-		{pid, fmt.Sprintf("ip link set eth%d name eth0; ip addr add 10.99.0.%[1]d/24 dev eth0; ip link set eth0 up; ip route add default via 10.99.0.254", c.hosts)},
-	} {
-		if out, err := exec.Command("nsenter", "-t", fmt.Sprint(x.pid), "-n", "sh", "-ec", x.script).CombinedOutput(); err != nil {
-			c.t.Fatalf("connecting %s: %v: %s", name, err, out)
-		}
-	}
-	return h
-}
-
-// command is a line that somebody types at the host as root.
-func (h *host) command(ctx context.Context, line string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "nsenter", "-t", fmt.Sprint(h.pid), "-m", "-u", "-n", "-p", "sh", "-c", "cd; exec "+line)
-	cmd.Env = []string{"HOME=/root", "USER=root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-	return cmd
-}
-
-// run runs a line to its end, and returns what it prints.
-func (h *host) run(line string) string {
-	h.t.Helper()
-	ctx, cancel := context.WithTimeout(h.t.Context(), waitLimit)
-	defer cancel()
-	cmd := h.command(ctx, line)
-	var errs bytes.Buffer
-	cmd.Stderr = &errs
-	out, err := cmd.Output()
-	if err != nil {
-		h.t.Fatalf("%s# %s: %v\n%s%s", h.name, line, err, out, errs.String())
-	}
-	return string(out)
-}
-
-// leave starts a line that goes on until the host is removed.
-func (h *host) leave(line string) {
-	h.t.Helper()
-	cmd := h.command(context.Background(), line)
-	log, err := os.Create(filepath.Join(h.t.TempDir(), "log"))
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		h.t.Fatal(err)
-	}
-	h.t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		_ = log.Close()
-		if text, err := os.ReadFile(log.Name()); err == nil && h.t.Failed() {
-			h.t.Logf("%s# %s\n%s", h.name, line, text)
-		}
-	})
-}
-
-// push pushes a new image from the host to a registry there.
-func (h *host) push(ref string) {
-	h.t.Helper()
-	self, err := os.Executable()
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	cmd := exec.Command("nsenter", "-t", fmt.Sprint(h.pid), "-n", self)
-	cmd.Env = append(os.Environ(), pushEnv+"="+ref)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		h.t.Fatalf("pushing %s at %s: %v: %s", ref, h.name, err, out)
-	}
-}
-
-// readmeCommands returns the commands with which README.md installs fanout, without comments.
-func readmeCommands(t *testing.T) (lines []string) {
+// readmeCommands returns the blocks of commands with which README.md installs fanout, without comments.
+func readmeCommands(t *testing.T) (blocks [][]string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "README.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(text), "\n## Install\n")
-	_, block, _ := strings.Cut(section, "\n```\n")
-	block, _, found := strings.Cut(block, "\n```\n")
-	if !found {
-		t.Fatal("README.md has no commands under Install")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, block := range regexp.MustCompile("(?s)```\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
+		blocks = append(blocks, strings.Split(regexp.MustCompile(` *#.*`).ReplaceAllString(block[1], ""), "\n"))
 	}
-	for line := range strings.Lines(block) {
-		line, _, _ = strings.Cut(line, "#")
-		lines = append(lines, strings.TrimSpace(line))
+	if len(blocks) != 2 {
+		t.Fatalf("README.md has %d blocks of commands under Install", len(blocks))
 	}
-	return lines
+	return blocks
 }
 
-// TestInstall_ReadmeOnHosts types the commands of README.md, one after another without a pause, on hosts that have
-// nothing. They make three sites with certificates, roles and signed records. An image then reaches all of them.
+// installSites types commands one after another, without a pause, on hosts that have nothing.
+func installSites(t *testing.T, net *cable, lines []string) (sites []*host) {
+	printed := "" // by the command before
+	add := func(line string) *host {
+		sites = append(sites, net.host(regexp.MustCompile(`--site (\S+)`).FindStringSubmatch(line)[1]))
+		return sites[len(sites)-1]
+	}
+	for _, line := range lines {
+		switch {
+		case strings.HasPrefix(line, "fanoutctl init "):
+			t.Log(add(line).run(line))
+		case line == "fanoutd join …":
+			add(printed).leave(strings.TrimSpace(printed))
+		case strings.HasPrefix(line, "fanoutd "):
+			sites[0].leave(line)
+		default:
+			printed = sites[0].run(line)
+		}
+	}
+	sites[0].prints("fanoutctl tree", "3 sites: 3 synced")
+	return sites
+}
+
+// prints waits until a line succeeds, and its output matches a pattern.
+func (h *host) prints(line, pattern string) {
+	h.t.Helper()
+	eventually(h.t, line+" prints "+pattern, func() error {
+		out, err := h.try(line)
+		if err == nil && !regexp.MustCompile(pattern).MatchString(out) {
+			err = fmt.Errorf("%s", out)
+		}
+		return err
+	})
+}
+
+// fails checks that a line fails with an error that matches a pattern.
+func (h *host) fails(line, pattern string) {
+	h.t.Helper()
+	if _, err := h.try(line); err == nil || !regexp.MustCompile(pattern).MatchString(err.Error()) {
+		h.t.Errorf("%s# %s: got %v, want an error with %s", h.name, line, err, pattern)
+	}
+}
+
+// withPodman lets the host run Podman, and resolve the names of the sites.
+func (h *host) withPodman() *host {
+	h.add("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
+	h.add("etc/passwd", "root:x:0:0::/root:/bin/sh\n")
+	h.add("etc/containers/policy.json", `{"default": [{"type": "insecureAcceptAnything"}]}`)
+	h.add("etc/containers/storage.conf", "[storage]\ndriver = 'vfs'\nrunroot = '/run/storage'\ngraphroot = '/var/lib/storage'\n")
+	h.add("etc/containers/containers.conf", "[engine]\nlock_type = 'file'\nevents_logger = 'none'\ncgroup_manager = 'cgroupfs'\n")
+	return h
+}
+
+// build gives the host's Podman a new image with headquarters' name, and returns that name.
+func (h *host) build(ref string) string {
+	h.t.Helper()
+	name := hqRegistry + "/" + ref
+	layer, err := crane.Layer(map[string][]byte{"name": []byte(name)})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	img, err := mutate.ConfigFile(empty.Image, &ggcr.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, RootFS: ggcr.RootFS{Type: "layers"}})
+	if err == nil {
+		img, err = mutate.AppendLayers(img, layer)
+	}
+	if err == nil {
+		err = crane.Save(img, name, filepath.Join(h.dir, "root", "image.tar"))
+	}
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.run("podman load -i image.tar")
+	return name
+}
+
+// The commands with which a node pulls. containerd sends a pull secret that only headquarters knows.
+const (
+	ctrPull    = "ctr images pull --snapshotter native --hosts-dir /etc/containerd/certs.d --user robot:secret "
+	podmanPull = "podman pull "
+)
+
+// pulls checks that containerd and Podman pull an image of headquarters, and removes it again.
+func (h *host) pulls(ref string) {
+	h.t.Helper()
+	for _, command := range []string{ctrPull, "ctr images rm --sync ", podmanPull, "podman rmi "} {
+		h.run(command + hqRegistry + "/" + ref)
+	}
+}
+
+// TestInstall_ReadmeOnHosts follows README.md on separate hosts, with Podman in place of Docker. Its commands make three
+// sites with certificates, roles and signed records. A node then pulls headquarters' names from its own site.
 func TestInstall_ReadmeOnHosts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	net := newCable(t)
-	lines := readmeCommands(t)
-	var hq *host
-	var sites []*host
-	printed := "" // by the command before
-	site := regexp.MustCompile(`--site (\S+)`)
-	for _, line := range lines {
-		t.Logf("%s", line)
-		switch {
-		case strings.HasPrefix(line, "fanoutctl init "):
-			hq = net.host(site.FindStringSubmatch(line)[1])
-			hq.run(line)
-			sites = append(sites, hq)
-		case line == "fanoutd join …":
-			h := net.host(site.FindStringSubmatch(printed)[1])
-			h.leave(strings.TrimSpace(printed))
-			sites = append(sites, h)
-		case strings.HasPrefix(line, "fanoutd "):
-			hq.leave(line)
-		default:
-			printed = hq.run(line)
-		}
-	}
-	if len(sites) != 3 {
-		t.Fatalf("README.md makes %d sites", len(sites))
-	}
-	eventually(t, "all sites are synced", func() error {
-		if out := hq.run("fanoutctl tree"); !strings.Contains(out, "3 sites: 3 synced") {
-			return fmt.Errorf("%s", out)
-		}
-		return nil
-	})
-	hq.push("localhost:5000/team/app:1")
-	hq.run("fanoutctl publish team/app:1 --wait")
-	where := hq.run("fanoutctl where team/app:1")
+	net, readme := newCable(t), readmeCommands(t)
+	sites := installSites(t, net, readme[0])
+	hq, gd := sites[0].withPodman(), sites[1]
 	for _, h := range sites {
-		if !regexp.MustCompile(`(?m)^` + h.name + ` .* delivered `).MatchString(where) {
-			t.Errorf("%s does not have the image:\n%s", h.name, where)
-		}
-		if text := h.run("cat /etc/fanout/fanoutd.yaml"); !strings.Contains(text, "records: signed") || !strings.Contains(text, "cert: ") {
-			t.Errorf("%s has no certificate, or no signed records:\n%s", h.name, text)
+		h.prints("cat /etc/fanout/fanoutd.yaml", `(?s)cert: .*records: signed`)
+	}
+	hq.prints("fanoutctl access list", "admin  root")
+	for _, program := range []string{"containerd", "ctr", "podman"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("the pushes and pulls need containerd and Podman: %v", err)
 		}
 	}
-	if out := hq.run("fanoutctl access list"); !strings.Contains(out, "admin  root") {
-		t.Errorf("no roles apply:\n%s", out)
+	hq.build("team/app:1")
+	for _, line := range readme[1] {
+		if rest, found := strings.CutPrefix(line, "docker "); found {
+			line = "podman " + rest
+		}
+		hq.run(line)
 	}
+	node := net.host("node").withPodman()
+	node.add("etc/containerd/config.toml", "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt']\n")
+	node.leave("containerd")
+	node.prints("ctr version", "Server")
+	hq.run("fanoutctl mirror gd-a --runtime podman --dir nodes")
+	hq.run("cp -r nodes/etc " + node.dir)
+
+	whileCut := func() {
+		t.Helper()
+		hq.run("ip link set eth0 down")
+		node.pulls("team/app:1")
+		hq.run("ip link set eth0 up")
+		hq.prints("fanoutctl tree", "3 sites: 3 synced")
+	}
+	whileCut()
+	hq.run("fanoutctl ca rotate --dir /etc/fanout/ca") // all sites renew their certificates
+	for _, h := range sites {
+		h.prints("grep -c BEGIN /etc/fanout/ca.crt", "2")
+	}
+	whileCut()
+	gd.fails("fanoutctl mirror gd-a --runtime podman", "--name")
+	node.fails("podman push "+node.build("team/own:1")+" gd.example.com:5000/team/own:1", "denied|403")
+
+	// The node trusts headquarters and reaches it, so only its files keep it from pulling the release there.
+	hq.run("cp -r /etc/docker " + node.dir + "/etc")
+	hq.add("root/policy.yaml", "{apiVersion: fanout/v1, kind: Policy, metadata: {name: prod}, spec: {repositories: [prod/**], delivery: staged}}")
+	hq.run("fanoutctl policy apply -f policy.yaml")
+	release := hq.build("prod/web:2")
+	hq.run("podman push " + release)
+	hq.prints("sh -c 'fanoutctl where prod/web:2; true'", `gd-a .* held`)
+	node.fails(ctrPull+release, "not found|wave")
+	node.fails(podmanPull+release, "wave")
+	hq.run("fanoutctl promote prod/web:2 --yes --wait")
+	node.pulls("prod/web:2")
+
+	// A city stores images under other names, and gets only some. A person sets up the node for it, on the node itself.
+	sz := net.host("sz-a")
+	sz.add("root/sz.yaml", `{subscribe: {repositories: ["team/**"]}, registry: {names: [{match: "**", as: "mirror/**"}]}}`)
+	const city = "fanoutctl token create --group hq/guangdong/sz --site sz-a --registry-host "
+	hq.fails(city+"hq.example.com", "host of site hq-a")
+	sz.leave(strings.TrimSpace(hq.run(city+"sz.example.com")) + " --settings sz.yaml")
+	hq.prints("fanoutctl where team/app:1", `sz-a .* delivered`)
+	hq.add("etc/fanout/access.yaml", "  - {role: operator, users: [carol]}\n")
+	hq.run("fanoutctl access apply -f /etc/fanout/access.yaml")
+	node.run(hq.run("fanoutctl token create --user carol"))
+	node.fails("fanoutctl token create --user root", "admin")
+	mirror := func(flags string) {
+		node.run("fanoutctl mirror sz-a --dir / --runtime containerd" + flags)
+		node.run("fanoutctl mirror sz-a --dir / --runtime podman" + flags)
+	}
+	mirror("")
+	node.pulls("team/app:1")
+	node.fails(ctrPull+release, "not found|subscribe")
+	node.fails(podmanPull+release, "subscribe")
+	mirror(" --parent")
+	hq.run("ip link set eth0 down")
+	node.pulls("prod/web:2")
 }
