@@ -42,6 +42,8 @@ type RefState struct {
 	Name string `json:"name,omitempty"`
 	// Platforms are the delivered platforms of an index. Empty means all.
 	Platforms string `json:"platforms,omitempty"`
+	// Earlier are the digests to which a rollback can return the tag, newest first and separated by spaces.
+	Earlier string `json:"earlier,omitempty"`
 }
 
 // Receipt describes how content came to this site.

@@ -25,7 +25,7 @@ var spoken = []string{
 	"agent/internal/report/health.go", "agent/internal/desired/record.go", "agent/internal/overview/unpublished.go",
 	"agent/internal/overview/where.go", "agent/internal/publish/unpublished.go", "agent/internal/refs/unpublished.go",
 	"agent/internal/admin/why.go", "agent/internal/causes/waits.go", "agent/internal/deliver/ahead.go",
-	"agent/internal/deliver/rollout.go", "agent/internal/deliver/sets.go",
+	"agent/internal/deliver/rollout.go", "agent/internal/deliver/sets.go", "agent/internal/deliver/phases.go",
 	"agent/internal/diagnose/verdict.go", "agent/internal/diagnose/why.go", "agent/internal/status/confirm.go",
 	"agent/internal/status/describe.go", "agent/internal/status/purge.go", "agent/internal/status/signature.go",
 	"agent/internal/overview/problems.go", "view/unread.go",

@@ -360,6 +360,8 @@ const zh = [
   ["%s; the site keeps an image that was %s", "{0}；该站点仍保留的镜像：{1}"],
   ["%s; the site keeps an image that was rolled back by %s at %s", "{0}；该站点仍保留已被 {1} 回退的镜像，时间 {2}"],
   ["its tag changes together with other refs of the rollout, which are not ready there", "它与同一次分批发布的其他引用一起变更，而后者在那里尚未就绪"],
+  ["its tag moves after that of %s", "待 {0} 的标签变更后，其标签才变更"],
+  ["its tag moves after the other records of its rollout have arrived", "待同一次分批发布的其他记录到齐后，其标签才变更"],
   ["its tag moves after the content of %s has arrived, which a later rollout changed", "待 {0} 的内容到齐后，其标签才变更；后来的分批发布改动了它"],
   ["it was %s while a rollout changes it", "分批发布正在变更它，其间：{0}"],
   ["%s delivers to the storage that this site shares with it", "{0} 正在向与此站点共用的存储传送"],

@@ -25,6 +25,8 @@ type move struct {
 	d      *delivery         // nil: the tag is removed
 	// returns means that rec is not the catalog's record, but what a frozen tag goes back to.
 	returns bool
+	back    bool  // it undoes a release: see classify
+	phase   phase // see classify
 }
 
 func (dr *Deliverer) newMove(rec *catalogv1.Record, ours string, seenAt time.Time) *move {

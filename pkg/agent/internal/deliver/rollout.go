@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -15,7 +16,7 @@ import (
 )
 
 // MoveWithRollout moves a tag that shows ours together with the other tags of the rollout that moves it, or lets
-// it wait for their content. It returns false if the tag moves alone. Content that arrives puts waiting refs
+// it wait for them. It returns false if the tag moves alone, and can move now. Content that arrives puts waiting refs
 // into the queue.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error) {
 	rollout, back := desired.RolloutOf(raw, dr.Config.Group, ours)
@@ -24,7 +25,12 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 	}
 	with := dr.movingWith(raw, rollout, back)
 	if len(with) == 0 {
-		return false, nil
+		if len(raw.GetReleases()) == 0 && !strings.HasPrefix(raw.GetPublishedBy(), "rollout/") {
+			return false, nil
+		}
+		m := dr.newMove(dr.Desired.Project(raw), ours, time.Now())
+		err := dr.classify(ctx, m)
+		return err == nil && dr.awaitsPhase(ctx, []*move{m}, []*catalogv1.Record{raw}), err
 	}
 	ref := catalog.RefOf(raw)
 	if !dr.canMove(raw) {

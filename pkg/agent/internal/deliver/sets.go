@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ import (
 // Refs that one rollout released to this group, or withdraws from it, move together. Once the content of all of
 // them is here and each is prepared, their tags are put or removed at the same time. If one fails, the others are
 // put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other refs
-// move without them.
+// move without them. A set with both images and artifacts does that once for each phase.
 type moveSets struct {
 	turn   wait.Lock
 	failed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
@@ -45,8 +46,7 @@ func (dr *Deliverer) moveSet(
 	}
 	return dr.Refs.WhileKept(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
-			onlyPrepare := func(context.Context) error { return causes.ErrChanged }
-			if err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt), onlyPrepare); !errors.Is(err, causes.ErrChanged) {
+			if err := dr.prepare(ctx, m); err != nil {
 				return err
 			}
 		}
@@ -71,18 +71,61 @@ func (dr *Deliverer) moveInTurn(
 			set = append(set, m)
 		}
 	}
-	slices.SortFunc(set, func(x, y *move) int { return x.ref.Compare(y.ref) })
-	moved, unsupported, err := dr.applyAll(ctx, catalog.RefOf(records[0]), rollout, set)
-	if err != nil {
+	if err := work.Each(ctx, len(set), func(ctx context.Context, i int) error { return dr.classify(ctx, set[i]) }); err != nil {
 		return set, err
 	}
-	delete(dr.sets.failed, rollout)
-	for _, m := range moved {
-		if err := dr.finish(m, rollout); err != nil {
-			return set, err
+	slices.SortFunc(set, func(x, y *move) int { return cmp.Or(cmp.Compare(x.phase, y.phase), x.ref.Compare(y.ref)) })
+	return set, dr.applyPhases(ctx, rollout, records, set)
+}
+
+// applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
+func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
+	ref, done := catalog.RefOf(records[0]), false
+	for len(set) > 0 {
+		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
+		later := set[len(now):]
+		if dr.awaitsPhase(ctx, now, records) {
+			dr.postpone(later, "its tag moves after that of "+now[0].ref.String())
+			return outcome
 		}
+		if err := work.Each(ctx, len(later), func(ctx context.Context, i int) error {
+			return errorFor(ref, later[i], dr.prepare(ctx, later[i]))
+		}); err != nil {
+			return err
+		}
+		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, now)
+		if err != nil && done {
+			return outcome // the ref that failed is queued, and reports that itself
+		} else if err != nil {
+			return err
+		}
+		for _, m := range moved {
+			if err := dr.finish(m, rollout); err != nil {
+				return err
+			}
+			done = done || m.ref == ref
+		}
+		set, outcome = later, cmp.Or(outcome, unsupported)
 	}
-	return set, unsupported
+	delete(dr.sets.failed, rollout)
+	return outcome
+}
+
+// prepare does all of a move but the change of its tag.
+func (dr *Deliverer) prepare(ctx context.Context, m *move) error {
+	stop := func(context.Context) error { return causes.ErrChanged }
+	if err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt), stop); !errors.Is(err, causes.ErrChanged) {
+		return err
+	}
+	return nil
+}
+
+// errorFor returns the error of a move as that of a ref of its set.
+func errorFor(ref catalog.Ref, m *move, err error) error {
+	if err == nil || m.ref == ref {
+		return err
+	}
+	return fmt.Errorf("its tag moves together with %s: %w", m.ref, err)
 }
 
 // applyAll moves a set of tags, and returns those that moved. When one fails, it puts the others back. The one that
@@ -125,9 +168,8 @@ func (dr *Deliverer) applyAll(
 	dr.putBackAll(ctx, moved)
 	if m.ref != ref {
 		dr.Queue.Add(work.KeyOf(m.ref))
-		err = fmt.Errorf("its tag moves together with %s: %w", m.ref, err)
 	}
-	return nil, nil, err
+	return nil, nil, errorFor(ref, m, err)
 }
 
 // putBackAll makes moved tags show again what they showed before. A tag for which that fails stays as it is

@@ -93,12 +93,18 @@ func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back 
 	if r := ReleaseFor(raw, group); r.GetTarget() != nil && r.GetRollout() != "" && r.GetTarget().GetDigest() != ours {
 		return r.GetRollout(), false
 	}
+	rollout = WithdrawnBy(raw, group, ours)
+	return rollout, rollout != ""
+}
+
+// WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
+func WithdrawnBy(raw *catalogv1.Record, group, ours string) string {
 	for _, r := range slices.Backward(above(raw, group)) {
 		if r.GetRollout() != "" && ours != "" && r.GetTarget().GetDigest() == ours && !slices.Contains(r.GetGroups(), group) {
-			return r.GetRollout(), true
+			return r.GetRollout()
 		}
 	}
-	return "", false
+	return ""
 }
 
 // TakenOver reports whether a group has the release of a later rollout of a ref, instead of that of the given one.

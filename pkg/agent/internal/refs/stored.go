@@ -30,6 +30,27 @@ func (st Stored) IsOwn(shows string) bool {
 	return shows == st.Base || st.Intent != "" && shows == st.Intent
 }
 
+// maxEarlier is how many releases of a tag can be rolled back.
+const maxEarlier = 3
+
+// ShowedEarlier reports whether the tag showed a digest before its last releases.
+func (st Stored) ShowedEarlier(digest string) bool {
+	return slices.Contains(strings.Fields(st.Earlier), digest)
+}
+
+// earlierAfter returns Earlier for a tag that now shows a digest. Only a record with releases can be rolled back.
+func (st Stored) earlierAfter(digest string, releases bool) string {
+	earlier := strings.Fields(st.Earlier)
+	if i := slices.Index(earlier, digest); !releases {
+		return ""
+	} else if i >= 0 {
+		earlier = earlier[i+1:]
+	} else if st.Base != "" && st.Base != digest {
+		earlier = slices.Insert(earlier, 0, st.Base)
+	}
+	return strings.Join(earlier[:min(len(earlier), maxEarlier)], " ")
+}
+
 // nameOf returns the name of a repository in the registry, or "" if it is that of the catalog. What was stored
 // under another name says nothing about the tag.
 func (t *Table) nameOf(repo string) string {
@@ -144,6 +165,8 @@ func (t *Table) Delivered(rec *catalogv1.Record, since time.Time) error {
 	st := store.RefState{BaseRevision: revisionIn(snap, rec), Epoch: snap.Position().GetEpoch(), At: since}
 	if digest := catalog.TagDigest(rec); digest != "" {
 		st.Receipt = laterReceipt(was.Receipt, t.takeReceipt(ref, digest), digest)
+		raw, _ := snap.Get(ref)
+		st.Earlier = was.earlierAfter(digest, len(raw.GetReleases()) > 0)
 	}
 	if err := t.setBase(rec, st); err != nil {
 		return err
