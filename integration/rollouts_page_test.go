@@ -37,6 +37,9 @@ func TestRolloutsPage(t *testing.T) {
 			}
 			continue
 		}
+		if block[1] == "sh" {
+			continue // it needs a cluster and its tools
+		}
 		for line := range strings.Lines(block[2]) {
 			line = strings.ReplaceAll(strings.TrimSpace(line), " ID", " "+id)
 			typed++

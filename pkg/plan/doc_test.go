@@ -28,8 +28,8 @@ func page(t *testing.T) string {
 func TestPage_Files(t *testing.T) {
 	plans, policies, releases := 0, 0, 0
 	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(page(t), -1) {
-		if !strings.Contains(m[1], "apiVersion: ") {
-			continue // an excerpt of an agent's configuration
+		if !strings.Contains(m[1], "apiVersion: fanout/") {
+			continue // an excerpt of an agent's configuration, or a file for Kubernetes
 		}
 		if strings.Contains(m[1], "kind: Policy") {
 			_, warnings, err := plan.ParsePolicies("rollouts.md", []byte(m[1]))
