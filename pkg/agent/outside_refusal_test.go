@@ -270,6 +270,57 @@ func testRefusalScan(t *testing.T) {
 	hq.where(liveRef, "gd-a", inState("delivered"))
 }
 
+// scansFor makes a site's Harbor refuse the pulls of prod/web:live for a time, as it does during a scan. Its API shows no
+// running scan, as if that had just ended.
+func (s *site) scansFor(d time.Duration) {
+	end := time.Now().Add(d)
+	s.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, ContentType: "application/json",
+		Body: `{"errors": [{"code": "PROJECTPOLICYVIOLATION", "message": "current image with \"Running\" status of ` +
+			`vulnerability scanning cannot be pulled due to configured policy"}]}`,
+		Match: func(r *http.Request) bool {
+			return r.Method != http.MethodPut && strings.HasPrefix(r.URL.Path, "/v2/prod/web/manifests/") && time.Now().Before(end)
+		}})
+}
+
+// TestRefusal_ScanEnds: a scan that ends between a refusal and the agent's next request is no failure.
+func TestRefusal_ScanEnds(t *testing.T) { outside(t, testRefusalScanEnds) }
+
+func testRefusalScanEnds(t *testing.T) {
+	hq, gd, _ := withPullRules(t)
+	hq.quiet(liveRef, hq.push(liveRef, image(1<<10, 1)))
+	gd.scansFor(20 * time.Second)
+	hq.quiet(liveRef, hq.push(liveRef, image(1<<10, 1)))
+	if n := gd.warnings("Failed"); n > 0 {
+		t.Errorf("there are %d warnings of failures", n)
+	}
+}
+
+// TestRefusal_PublishWaits: publish --wait waits for the scan of a push, and fails if the image is refused after it.
+func TestRefusal_PublishWaits(t *testing.T) { outside(t, testRefusalPublishWaits) }
+
+func testRefusalPublishWaits(t *testing.T) {
+	hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true})["hq-a"]
+	hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
+	good, vulnerable := image(1<<10, 1), image(1<<10, 1)
+	hq.refuses(vulnerable.Manifest.Digest)
+
+	hq.scansFor(time.Minute)
+	hq.push(liveRef, good)
+	_, err := hq.publishes(&adminv1.PublishRequest{Ref: liveRef})
+	must(t, says(fmt.Sprint(err), forbids, "Running"))
+	all, err := hq.publishes(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
+	must(t, err)
+	must(t, says(all[0].GetMessage(), "scanning"))
+	if last := all[len(all)-1]; last.GetDigest() != good.Manifest.Digest || last.GetDelivered() != 1 {
+		t.Errorf("the publish ends with %v", last)
+	}
+
+	hq.scansFor(time.Minute)
+	hq.push(liveRef, vulnerable)
+	_, err = hq.publishes(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
+	must(t, says(fmt.Sprint(err), forbids, "2 vulnerabilities"))
+}
+
 // TestRefusal_Headquarters: a push that Harbor blocks waits, and is published when Harbor serves it.
 func TestRefusal_Headquarters(t *testing.T) { outside(t, testRefusalHeadquarters) }
 

@@ -88,7 +88,7 @@ func (s *Server) Publish(
 		return overview.NotPublishable(ref)
 	}
 	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	rec, err := s.PublishHere(ctx, ref, want, actor)
+	rec, err := s.publishScanned(ctx, req, ref, actor, stream.Send)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
@@ -103,6 +103,39 @@ func (s *Server) Publish(
 		}
 	}
 	return s.followPublish(ctx, req, ref, rec, stream)
+}
+
+// scanPoll is the time between two attempts to publish an image that Harbor is scanning.
+const scanPoll = 2 * time.Second
+
+// publishScanned is PublishHere for a request. One that waits also waits for Harbor's scan, since a pipeline publishes
+// right after its push. Any other refusal needs a person, and ends the request.
+func (s *Server) publishScanned(
+	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string,
+	send func(*adminv1.PublishResponse) error,
+) (*catalogv1.Record, error) {
+	for first := true; ; first = false {
+		rec, err := s.PublishHere(ctx, ref, wantedDigest(req), actor)
+		if !req.GetWait() || !isPullRule(err) || !s.Parts.Registry.AwaitsScan(ctx, ref, err) {
+			return rec, err
+		}
+		if first {
+			if err := send(&adminv1.PublishResponse{Ref: ref.String(), Message: "Harbor is scanning the image"}); err != nil {
+				return nil, err
+			}
+		}
+		if !work.Sleep(ctx, scanPoll) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// isPullRule reports whether an error of PublishHere says that the registry refuses to serve the image.
+func isPullRule(err error) bool {
+	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
+		t, _ := detail.(*treev1.Trouble)
+		return causes.IsPullRule(t)
+	})
 }
 
 // refToPublish returns the ref of a request, without the digest that it must have.

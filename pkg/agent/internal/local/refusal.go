@@ -3,6 +3,7 @@ package local
 import (
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
@@ -69,11 +70,27 @@ func (r *Registry) LookWhole(ctx context.Context, ref catalog.Ref, want string) 
 	return digest, nil, err
 }
 
+// duringScan matches Harbor's refusal of an image whose scan has not ended. The scan may end before the next request.
+var duringScan = regexp.MustCompile(`"(Pending|Scheduled|Running)" status of vulnerability scanning`)
+
 // HandleRefusal asks for a scan of a refused image if it lacks one, and describes the refusal.
 func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError {
 	scanning, err := r.EnsureScan(ctx, ref.Repository, digest)
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		r.Logger.Debug("Harbor does not scan a refused image", "ref", ref.String(), "digest", digest, "error", err)
 	}
-	return &causes.RefusedError{Ref: ref, Waits: scanning, Err: refusal}
+	return &causes.RefusedError{Ref: ref, Waits: scanning || duringScan.MatchString(refusal.Error()), Err: refusal}
+}
+
+// AwaitsScan reports whether a refusal of a tag's image is due to a scan that has not ended. It asks for a scan that the
+// project requires and the image lacks.
+func (r *Registry) AwaitsScan(ctx context.Context, ref catalog.Ref, refusal error) bool {
+	if duringScan.MatchString(refusal.Error()) {
+		return true
+	}
+	if rules, err := r.PullRules(ctx, ref.Repository); err != nil || !rules.Scanned {
+		return false
+	}
+	digest, err := r.Observe(ctx, ref)
+	return err == nil && r.HandleRefusal(ctx, ref, digest, refusal).Waits
 }

@@ -113,6 +113,9 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	case p.GetReferrers(): // only new signatures wait to be published
 		v.Digest = v.Want
 		return is(states.Delivered, Listed)
+	case !silent && publishedSince(p, record):
+		v.Pending, v.Received, v.Digest = nil, false, p.GetDigest()
+		return is(states.Waiting, NotReceived)
 	case p != nil:
 		v.State, v.Cause, v.Digest = states.Of(p), Listed, p.GetDigest()
 		if silent && !v.Shows() {
@@ -147,6 +150,12 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 // decidedAgain reports whether a site has left a tag as it is. It decides that again when it gets a new record.
 func decidedAgain(p *treev1.PendingRef) bool {
 	return p.GetReferrers() || states.Of(p).Is(states.Held, states.Drifted, states.Accepted) && !tree.Unpublished(p)
+}
+
+// publishedSince reports whether a record has published the push that a site still reports as unpublished.
+func publishedSince(p *treev1.PendingRef, record *catalogv1.Record) bool {
+	return states.Of(p) == states.Unpublished && !p.GetUnread() && p.GetRevision() < record.GetRevision() &&
+		p.GetDigest() != "" && p.GetDigest() == catalog.TagDigest(record)
 }
 
 // inGap reports whether a ref may be missing from the list of those that a site has still to deliver.
