@@ -19,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/phrase"
 	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/waitgoal"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/forward"
@@ -42,6 +43,9 @@ func (s *Server) Publish(
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return err
+	}
+	if err := waitgoal.Check(req.GetGoal()); err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	if s.Parts.Config.Headquarters() {
 		switch {
@@ -281,7 +285,7 @@ func (s *Server) followPublish(
 		return err
 	}
 	f := &publishFollower{parts: s.Parts, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
-		deliveredAt: map[string]*timestamppb.Timestamp{}}
+		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if root != nil {
 		wctx, cancel := context.WithCancel(ctx)
@@ -294,7 +298,11 @@ func (s *Server) followPublish(
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
 		}
-		return f.update(s.Parts.Overview.WhereNow(ctx, where, ref, now))
+		w := s.Parts.Overview.WhereNow(ctx, where, ref, now)
+		if !s.Parts.Node.Roster().IsRoot {
+			w.NoRoot = s.Parts.Config.Site + " is no longer the root of headquarters"
+		}
+		return f.update(w)
 	}))
 }
 
@@ -304,6 +312,7 @@ type publishFollower struct {
 	ref   catalog.Ref
 	rec   *catalogv1.Record // that is followed
 	wait  bool              // until it is everywhere
+	goal  *adminv1.WaitGoal // nil: wait means every site
 	exact bool              // a later digest does not count
 	send  func(*adminv1.PublishResponse) error
 
@@ -343,7 +352,16 @@ func (f *publishFollower) update(w *adminv1.WhereResponse) error {
 		p.Message = joinNotes(p.GetMessage(),
 			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", w.GetDigest(), w.GetRevision()))
 	}
-	p.Done = p.GetCopies() >= p.GetCopiesWanted() && (!f.wait || p.GetDelivered()+p.GetLeft() == p.GetSites())
+	ended := !f.wait || p.GetDelivered()+p.GetLeft() == p.GetSites()
+	if f.wait && f.goal != nil {
+		if w.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
+			return status.Error(codes.Unavailable, w.GetNoRoot())
+		}
+		r := waitgoal.Judge(f.goal, w.GetSites())
+		setCounts(p, r.Count)
+		p.SitesWanted, ended = uint32(r.Wanted), r.Ended()
+	}
+	p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()
 	if p.GetDone() && f.wait {
 		p.Where = w.GetSites()
 		for _, site := range p.GetWhere() {
@@ -385,8 +403,7 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 			copies[storage] = copies[storage] || states.Of(s) == states.Delivered
 		}
 	}
-	out.Sites, out.Delivered = uint32(count.Sites), uint32(count.Delivered)
-	out.Failed, out.Left = uint32(count.Failed), uint32(count.Left)
+	setCounts(out, count)
 	for _, has := range copies {
 		if has {
 			out.Copies++
@@ -417,6 +434,10 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 	notes = append(append(notes, overview.DescribeUnread(unread)...), w.GetNotes()...)
 	out.Message = joinNotes(notes...)
 	return out
+}
+
+func setCounts(p *adminv1.PublishResponse, c states.Count) {
+	p.Sites, p.Delivered, p.Failed, p.Left = uint32(c.Sites), uint32(c.Delivered), uint32(c.Failed), uint32(c.Left)
 }
 
 func joinNotes(notes ...string) string {

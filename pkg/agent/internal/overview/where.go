@@ -137,6 +137,7 @@ func (o *Overview) siteRef(
 ) *adminv1.SiteRef {
 	v := o.Fabric(view).At(h, ref, raw)
 	s := v.SiteRef()
+	s.Offline = status.Offline(h, time.Now())
 	switch {
 	case v.Pending.GetReferrers():
 		s.Reason = DescribePush(v.Pending)

@@ -1,0 +1,58 @@
+package agent_test
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/waitgoal"
+)
+
+// awaits publishes a ref, and checks how many sites have it and are skipped when the wait ends.
+func (s *site) awaits(ref string, goal *adminv1.WaitGoal, met bool, ready, offline int) {
+	s.t.Helper()
+	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
+	must(s.t, err)
+	r := waitgoal.Judge(goal, all[len(all)-1].GetWhere())
+	if r.Met() != met || r.Delivered != ready || len(r.Offline) != offline {
+		s.t.Fatalf("%s with %v: %+v", ref, goal, r)
+	}
+}
+
+func TestPublishGoal(t *testing.T) { outside(t, testPublishGoal) }
+
+func testPublishGoal(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hn-a", group: "hq/hn"},
+		spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
+	hq := sites["hq-a"]
+	hq.treeSays("sz-a", "synced")
+	link := hq.linkTo(sites["gd-a"])
+	link.Shape(32<<10, time.Millisecond)
+
+	hq.stage()
+	hq.push("prod/web:1", image(mib, 1))
+	hq.awaits("prod/web:1", &adminv1.WaitGoal{Staged: true}, true, 4, 0)
+	if n := received(sites["sz-a"]); n < mib {
+		t.Errorf("the wait ended when the city had %v bytes", n)
+	}
+	must(t, sites["sz-a"].gone("prod/web:1"))
+	hq.awaits("prod/web:1", &adminv1.WaitGoal{MinPercent: 50}, false, 1, 0)
+
+	// A province that only connects again is not skipped.
+	hq.push("app/web:1", image(mib, 1))
+	time.AfterFunc(10*time.Second, func() { link.Cut(); time.Sleep(time.Second); link.Heal() })
+	hq.awaits("app/web:1", &adminv1.WaitGoal{SkipOffline: true}, true, 4, 0)
+
+	hq.push("app/web:2", image(mib, 1))
+	hq.awaits("app/web:2", &adminv1.WaitGoal{Groups: []string{"hq/hn/**"}}, true, 1, 0)
+	hq.awaits("app/web:2", &adminv1.WaitGoal{MinSites: 2}, true, 2, 0)
+	time.AfterFunc(5*time.Second, link.Silence)
+	hq.awaits("app/web:2", &adminv1.WaitGoal{SkipOffline: true}, true, 2, 2)
+	hq.awaits("app/web:2", &adminv1.WaitGoal{SkipOffline: true, Groups: []string{"hq/gd/**"}}, false, 0, 2)
+
+	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:2", Wait: true, Goal: &adminv1.WaitGoal{Groups: []string{"["}}})
+	isCode(t, "a malformed pattern", err, codes.InvalidArgument)
+}
