@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -20,7 +21,7 @@ func (a *app) configCommand() *cobra.Command {
 Contexts are stored in $XDG_CONFIG_HOME/fanout/config.yaml, by default
 ~/.config/fanout/config.yaml.`,
 		Example: `  fanoutctl config set prod --server hq.example.com:7400 --tls-cert alice/tls.crt --tls-key alice/tls.key \
-      --tls-ca alice/ca.crt --trust-domain example.com
+      --tls-ca alice/ca.crt
   fanoutctl config use prod`,
 	}, a.configViewCommand(), a.configContextsCommand(), a.configUseCommand(), a.configSetCommand())
 }
@@ -115,7 +116,8 @@ func (a *app) configSetCommand() *cobra.Command {
 		Short: "Create or change a context",
 		Long: `Create or change a context from --server, --tls-cert, --tls-key, --tls-ca and --trust-domain.
 Flags that you don't give leave their setting unchanged. The first context becomes the current
-one. The file is rewritten without its comments.`,
+one. The file is rewritten without its comments. Without --trust-domain, the context uses the trust
+domain of the certificate, or else that of the authority.`,
 		Example: `  fanoutctl config set lab --server 127.0.0.1:7400
   fanoutctl config set here --server unix:/run/fanoutd/fanoutd.sock`,
 		Args:              args(1, 1, "the NAME of a context"),
@@ -168,6 +170,9 @@ func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
 	}
 	if cmd.Flags().Changed("trust-domain") {
 		c.TLS.TrustDomain = a.flags.tls.TrustDomain
+	} else if cmd.Flags().Changed("tls-cert") || cmd.Flags().Changed("tls-ca") {
+		domain, _ := trustDomainOf(c.TLS) // the files need not exist yet
+		c.TLS.TrustDomain = cmp.Or(domain, c.TLS.TrustDomain)
 	}
 	return nil
 }

@@ -49,3 +49,24 @@ func TestContexts(t *testing.T) {
 		t.Errorf("a broken file: %+v", r)
 	}
 }
+
+func TestConfig_TrustDomainFromFiles(t *testing.T) {
+	dir := t.TempDir()
+	ctl := func(line string) result {
+		return runWith(t.Context(), map[string]string{"HOME": dir}, strings.Fields(strings.ReplaceAll(line, "DIR", dir))...)
+	}
+	for _, domain := range []string{"one.example", "two.example"} {
+		ctl("ca init --dir DIR/" + domain + " --trust-domain " + domain)
+		ctl("config set x --server 127.0.0.1:1 --tls-ca DIR/" + domain + "/ca.crt")
+		if r := ctl("config view"); !strings.Contains(r.out, "trustDomain: "+domain) {
+			t.Errorf("%+v", r)
+		}
+	}
+	for file, want := range map[string]string{
+		"ca.crt": "not logged in to one.example", "ca.key": "set --trust-domain", "none": "can't read the certificate",
+	} {
+		if r := ctl("tree --server " + closedPort(t) + " --tls-ca DIR/one.example/" + file); !strings.Contains(r.err, want) {
+			t.Errorf("%s: %+v", file, r)
+		}
+	}
+}

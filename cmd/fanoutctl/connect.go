@@ -2,6 +2,8 @@ package main
 
 import (
 	"cmp"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -23,8 +26,9 @@ const (
 
 // target is the address of the agent, and the files to authenticate with.
 type target struct {
-	server client.Address
-	tls    userconf.TLS
+	server   client.Address
+	tls      userconf.TLS
+	noDomain error // why the files give no trust domain; it matters only if they are used
 }
 
 // target determines the agent from the flags, the environment, the current context or the default socket. The
@@ -68,9 +72,33 @@ func (a *app) target() (target, error) {
 		t.tls.Cert = cmp.Or(t.tls.Cert, ctx.TLS.Cert)
 		t.tls.Key = cmp.Or(t.tls.Key, ctx.TLS.Key)
 		t.tls.CA = cmp.Or(t.tls.CA, ctx.TLS.CA)
-		t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, ctx.TLS.TrustDomain)
+		if t.tls.Cert == ctx.TLS.Cert || t.tls.CA == ctx.TLS.CA { // otherwise the files may be of another fabric
+			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, ctx.TLS.TrustDomain)
+		}
+	}
+	if t.tls.TrustDomain == "" {
+		t.tls.TrustDomain, t.noDomain = trustDomainOf(t.tls)
 	}
 	return t, nil
+}
+
+// trustDomainOf reads the trust domain from the user's certificate, or from the authority's if the user has none.
+func trustDomainOf(t userconf.TLS) (string, error) {
+	file := cmp.Or(t.Cert, t.CA)
+	if file == "" {
+		return "", nil
+	}
+	data, err := bounded.ReadFileUpTo(file, 1<<20)
+	if err != nil {
+		return "", &advice.Problem{What: "can't read the certificate: " + err.Error(), Err: err,
+			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files."}
+	}
+	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil && len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" {
+			return c.URIs[0].Host, nil
+		}
+	}
+	return "", wrongUsage(file+" has no certificate that names a trust domain", "Check the file, or set --trust-domain.")
 }
 
 // defaultSocket returns the first socket that exists or that this user may not see, and else the first.
@@ -102,11 +130,14 @@ func (a *app) connect() (*client.Client, error) {
 	}
 	if t.server.Socket == "" && t.tls != (userconf.TLS{}) {
 		for _, x := range []struct{ flag, value string }{
-			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA}, {"--trust-domain", t.tls.TrustDomain},
+			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA},
 		} {
-			if x.value == "" {
-				return nil, &advice.Problem{What: x.flag + " is missing", Hint: "TLS requires --tls-cert, --tls-key, --tls-ca and --trust-domain, or a context that has them.", Usage: true}
+			if x.value == "" && t.tls != (userconf.TLS{CA: t.tls.CA}) { // an authority alone is for a login
+				return nil, &advice.Problem{What: x.flag + " is missing", Hint: "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.", Usage: true}
 			}
+		}
+		if t.noDomain != nil {
+			return nil, t.noDomain
 		}
 		cfg.Identity, err = identity.Load(identity.Files{Cert: t.tls.Cert, Key: t.tls.Key, CA: t.tls.CA,
 			TrustDomain: t.tls.TrustDomain}, slog.New(slog.DiscardHandler))

@@ -50,7 +50,7 @@ func (a *app) loginCommand() *cobra.Command {
 machine has no browser. The agent must have "oidc" in its configuration. Your other commands then use the
 login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HOME/fanout, by default
 ~/.config/fanout, where only you can read it.`,
-		Example: `  fanoutctl config set prod --server hq.example.com:7400 --tls-ca ca.crt --trust-domain example.com
+		Example: `  fanoutctl config set prod --server hq.example.com:7400 --tls-ca ca.crt
   fanoutctl login
   fanoutctl login --device`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
@@ -165,13 +165,16 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 	if err != nil {
 		return err
 	}
+	if t.noDomain != nil {
+		return t.noDomain
+	}
 	if t.server.Socket != "" || !t.logsIn() {
-		what := "login needs an agent's address, its certificate authority and its trust domain"
+		what := "login needs an agent's address and its certificate authority"
 		if t.tls.Cert != "" {
 			what = "you use a certificate for " + t.server.String() + ", so no login is needed"
 		}
 		return &advice.Problem{What: what, Usage: true,
-			Hint: "Set --server HOST:PORT, --tls-ca and --trust-domain without a certificate, or use a context that has them (fanoutctl config set)."}
+			Hint: "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set)."}
 	}
 	if err := abspath.Resolve(&f.conf.CAFile); err != nil {
 		return err

@@ -105,8 +105,10 @@ The address of the agent is the first of these that is set:
   2. the environment variable FANOUT_SERVER
   3. the current context in ~/.config/fanout/config.yaml (see "fanoutctl config")
   4. the socket /run/fanoutd/fanoutd.sock
-An agent on another machine requires TLS: set the four TLS flags, or use a context that has them.
-With --tls-ca and --trust-domain alone, you log in instead of showing a certificate: see "fanoutctl login".
+An agent on another machine requires TLS. Name its files with --tls-cert, --tls-key and --tls-ca, or
+with FANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA, or use a context that has them. The trust
+domain is read from these files, unless you set --trust-domain or FANOUT_TRUST_DOMAIN.
+With --tls-ca alone, you log in instead of showing a certificate: see "fanoutctl login".
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4 sites differ,
 5 timeout, 130 interrupted.`,
@@ -135,14 +137,14 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	root.SetErr(a.stderr)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	f := root.PersistentFlags()
-	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT or unix:PATH")
+	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT or unix:PATH ($FANOUT_SERVER)")
 	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
 	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table, json or yaml")
 	f.DurationVar(&a.flags.timeout, "timeout", 0, "time limit for the command, such as 30s; 0 means no limit")
-	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate")
-	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate")
-	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the certificate authority of the fabric")
-	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric, such as example.com")
+	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate ($FANOUT_TLS_CERT)")
+	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate ($FANOUT_TLS_KEY)")
+	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the certificate authority of the fabric ($FANOUT_TLS_CA)")
+	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
 	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
 	a.completeFlag(root, "context", a.completeContexts)
 	for _, group := range a.commands() {

@@ -160,7 +160,7 @@ func New(cfg Config) (*Client, error) {
 	if cfg.plain() && !cfg.Server.Loopback() {
 		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", cfg.Server),
-			Hint:  "Set --tls-cert, --tls-key, --tls-ca and --trust-domain, or use a context that has them (fanoutctl config set).",
+			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
 			Usage: true,
 		}
 	}

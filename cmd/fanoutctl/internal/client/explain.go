@@ -67,7 +67,7 @@ func (c *Client) Explain(err error) error {
 		if c.cfg.Login != nil {
 			return problem(message, "Run: fanoutctl login")
 		}
-		return problem("the agent at "+server+" requires a client certificate: "+message, "Set --tls-cert, --tls-key, --tls-ca and --trust-domain.")
+		return problem("the agent at "+server+" requires a client certificate: "+message, "Set --tls-cert, --tls-key and --tls-ca.")
 	case codes.PermissionDenied:
 		return problem("permission denied: "+message, "Use the certificate of a user who has this permission, or ask an administrator of the fabric.")
 	case codes.ResourceExhausted:
@@ -98,7 +98,7 @@ func (c *Client) unreachable(server string, err error) error {
 	case errors.Is(cause, proxydial.ErrProxy):
 		return problem("can't reach the agent at "+server+": "+said, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
 	case plain && (errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)) && c.wantsTLS():
-		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key, --tls-ca and --trust-domain, or use a context that has them (fanoutctl config set).")
+		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
 		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, c.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
 	case errors.Is(cause, callerr.ErrClosed) && tcp:
@@ -128,7 +128,7 @@ func (c *Client) unreachable(server string, err error) error {
 	case isTimeout(cause):
 		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, c.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
-		return &advice.Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key, --tls-ca and --trust-domain.", Usage: true, Err: err}
+		return &advice.Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.", Usage: true, Err: err}
 	}
 	return problem("can't reach the agent at "+server+": "+said, "Check that fanoutd is running there and that no other program uses that address.")
 }
