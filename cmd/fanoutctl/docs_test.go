@@ -17,7 +17,7 @@ var word = regexp.MustCompile(`"[^"]*"|'[^']*'|\S+`)
 
 func words(line string) (out []string) {
 	for _, w := range word.FindAllString(line, -1) {
-		if w == "|" || w == ">" || w == "&&" || strings.HasPrefix(w, "#") {
+		if w == "|" || w == ">" || w == "&&" || w == "||" || strings.HasPrefix(w, "#") {
 			break
 		}
 		out = append(out, strings.Trim(w, `"'`))

@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
@@ -12,20 +14,41 @@ import (
 // maxBars is the largest number of refs with progress bars. More don't fit in a window.
 const maxBars = 100
 
-// progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as one line for each
-// change. It is safe for concurrent use.
+// progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as a few lines for each
+// ref. It is safe for concurrent use.
 type progress struct {
 	a     *app
 	refs  []string
 	wait  bool
 	board *screen.Board
+	logs  []refLog // by ref
+	said  seen     // notes that concern all refs
 	mu    sync.Mutex
-	last  []string
 	most  []int64 // largest number of bytes left so far
 }
 
+// refLog is the progress of one ref without a terminal.
+type refLog struct {
+	screen.Pacer
+	said seen
+}
+
+// seen is a set of the texts that were printed. It is safe for concurrent use.
+type seen struct{ texts sync.Map }
+
+// first adds a text, and reports whether it is new.
+func (s *seen) first(text string) bool {
+	_, had := s.texts.LoadOrStore(text, true)
+	return !had
+}
+
+// newNotes adds the notes in an agent's message, and returns the new ones.
+func (s *seen) newNotes(message string) string {
+	return strings.Join(slices.DeleteFunc(strings.Split(message, "; "), func(n string) bool { return !s.first(n) }), "; ")
+}
+
 func (a *app) newProgress(refs []string, wait bool) *progress {
-	p := &progress{a: a, refs: refs, wait: wait, last: make([]string, len(refs)), most: make([]int64, len(refs))}
+	p := &progress{a: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), most: make([]int64, len(refs))}
 	if a.err.Terminal && len(refs) <= maxBars {
 		p.board = screen.NewBoard(a.stderr, a.err, refs)
 	}
@@ -37,38 +60,53 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	most := max(p.most[i], r.GetBytesLeft())
 	p.most[i] = most
 	p.mu.Unlock()
-	p.show(i, fraction(r, p.wait, most), progressText(r, p.wait), r.GetBytesLeft())
+	switch text, log := progressText(r, p.wait), &p.logs[i]; {
+	case p.board != nil:
+		p.show(i, fraction(r, p.wait, most), withNotes(text, r.GetMessage()), r.GetBytesLeft())
+	case r.GetRevision() > 0 && !r.GetDone():
+		log.Set(text+r.GetMessage(), func() { p.line(i, withNotes(text, log.said.newNotes(r.GetMessage()))) })
+	}
 }
 
 // show shows the progress of the i-th ref, from 0 to 1.
 func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.board != nil {
-		if bytesLeft > 0 {
-			text += ", " + view.Bytes(bytesLeft) + " left"
-		}
-		p.board.Set(i, done, text)
+	if p.board == nil {
+		p.logs[i].Set(text, func() { p.line(i, text) })
 		return
 	}
-	if text != p.last[i] {
-		p.last[i] = text
-		fmt.Fprintln(p.a.stderr, p.refs[i]+": "+screen.Clean(text))
+	if bytesLeft > 0 {
+		text += ", " + view.Bytes(bytesLeft) + " left"
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.board.Set(i, done, text)
+}
+
+// note shows a text at once. A log gets it only the first time.
+func (p *progress) note(i int, text string) {
+	if p.board != nil {
+		p.show(i, 0, text, 0)
+	} else if p.said.first(text) {
+		p.line(i, text)
 	}
 }
 
-func (p *progress) note(i int, text string) {
+func (p *progress) line(i int, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.board != nil {
-		p.board.Set(i, 0, text)
-		return
-	}
-	p.last[i] = ""
 	fmt.Fprintln(p.a.stderr, p.refs[i]+": "+screen.Clean(text))
 }
 
+// finish ends the log of a ref, and returns the notes of its last message that the log does not have.
+func (p *progress) finish(i int, message string) string {
+	p.logs[i].Stop()
+	return p.logs[i].said.newNotes(message)
+}
+
 func (p *progress) close() {
+	for i := range p.logs {
+		p.logs[i].Stop()
+	}
 	if p.board != nil {
 		// if stderr doesn't work, there is no place for an error
 		_ = p.board.Close()
@@ -92,8 +130,12 @@ func progressText(r *adminv1.PublishResponse, wait bool) string {
 			text += fmt.Sprintf(", %d failed", r.GetFailed())
 		}
 	}
-	if r.GetMessage() != "" {
-		text += " (" + r.GetMessage() + ")"
+	return text
+}
+
+func withNotes(text, notes string) string {
+	if notes != "" {
+		text += " (" + notes + ")"
 	}
 	return text
 }

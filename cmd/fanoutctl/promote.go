@@ -247,7 +247,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.print(doc)
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		return a.follow(ctx, c, doc.ID, false)
+		return a.follow(ctx, c, doc.ID, awaitSuccess)
 	})
 }
 

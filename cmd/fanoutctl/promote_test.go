@@ -278,7 +278,7 @@ func TestPromote_Wait(t *testing.T) {
 			if err := json.Unmarshal([]byte(r.out), &doc); err != nil {
 				t.Fatalf("not one document: %v: %+v", err, r)
 			}
-			if r.code != tc.code || !strings.Contains(r.err, tc.text) || doc["phase"] != tc.last.Phase || !strings.Contains(r.err, "hq: running") {
+			if r.code != tc.code || !strings.Contains(r.err, tc.text) || doc["phase"] != tc.last.Phase || !strings.Contains(r.err, "wave all: running") {
 				t.Errorf("%+v", r)
 			}
 			if lacking := subset(keys(t, doc, "sites"), "site group ref state digest want time reason"); lacking != nil {
@@ -319,7 +319,7 @@ func TestPromote_WaitTimesOutOrIsInterrupted(t *testing.T) {
 	go func() {
 		code <- run(ctx, []string{"--server", server, "promote", "web:2.0", "--yes", "--wait"}, strings.NewReader(""), out, errs, func(string) string { return "" })
 	}()
-	out.await(t, "hq: running")
+	out.await(t, "wave all: running")
 	interrupt()
 	if c := <-code; c != exitInterrupted || !strings.Contains(errs.String(), "7f3a9c continues") {
 		t.Errorf("exit code %d: %s", c, errs)

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/waitgoal"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -30,17 +31,15 @@ const (
 	followAtOnce = 64
 )
 
-func (a *app) publishCommand() *cobra.Command {
-	var wait, urgent bool
-	var old existingFlags
-	var pins pinFlags
-	cmd := &cobra.Command{
-		Use:   "publish REF… | --existing [PATTERN…]",
-		Short: "Publish images to all sites",
-		Long: `Publish the image that the registry at headquarters has for each REF (REPOSITORY:TAG). The command
+const publishHelp = `Publish the image that the registry at headquarters has for each REF (REPOSITORY:TAG). The command
 returns when enough registries at headquarters have the image (publish.copies); fanout then
 delivers it to all other sites. With --wait, the command returns when every site has it. JSON output
 then includes a delivery receipt: the digest and state at each site at the time in asOf.
+
+To wait for fewer sites, add --group, --min or --skip-offline. The output names the sites that were
+left out; they still get the image. With both --skip-offline and --min, all sites that are online
+must have the image, and they must be at least that many. In a staged repository, add --staged to
+wait for the content instead of the tag. docs/pipelines.md has complete jobs.
 
 Progress is written to stderr and results to stdout, in the order of the arguments. JSON output
 has one line for each ref.
@@ -62,9 +61,21 @@ trace.
 
 Exit codes with --wait and --timeout: 5 if delivery was still in progress at the timeout, 3 if all
 remaining sites had failed (fanout retries them until they succeed). The images stay published in
-both cases.`,
+both cases.`
+
+func (a *app) publishCommand() *cobra.Command {
+	var wait, urgent bool
+	var old existingFlags
+	var pins pinFlags
+	var goals goalFlags
+	cmd := &cobra.Command{
+		Use:   "publish REF… | --existing [PATTERN…]",
+		Short: "Publish images to all sites",
+		Long:  publishHelp,
 		Example: `  fanoutctl publish team/app:1.4
   fanoutctl publish team/app:1.4 team/web:2.0 --wait --timeout 30m
+  fanoutctl publish team/app:1.4 --wait --skip-offline --min 95%
+  fanoutctl publish prod/web:2.0 --wait --staged --group 'hq/guangdong/**'
   fanoutctl publish team/app:1.4.1 --urgent
   fanoutctl publish team/app:1.4 -o json | jq -r .digest
   kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
@@ -76,8 +87,13 @@ both cases.`,
 			if urgent && (old.existing || pins.file != "") {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
 			}
+			goal, err := goals.parse(cmd, wait)
+			if err != nil {
+				return err
+			}
+			options := &adminv1.PublishRequest{Wait: wait, Goal: goal, PinFor: pins.duration(), Urgent: urgent}
 			if old.existing {
-				return a.publishExisting(cmd.Context(), args, old.dryRun, wait)
+				return a.publishExisting(cmd.Context(), args, old.dryRun, options)
 			}
 			if pins.file != "" {
 				return a.pinFile(cmd.Context(), &pins)
@@ -95,13 +111,14 @@ both cases.`,
 					refs = append(refs, ref)
 				}
 			}
-			return a.publish(cmd.Context(), refs, &adminv1.PublishRequest{Wait: wait, PinFor: pins.duration(), Urgent: urgent})
+			return a.publish(cmd.Context(), refs, options)
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
 	urgentFlag(cmd, &urgent)
 	old.add(cmd)
 	pins.add(cmd)
+	goals.add(cmd)
 	return cmd
 }
 
@@ -109,7 +126,8 @@ both cases.`,
 type published struct {
 	last  *adminv1.PublishResponse // nil if there was no response
 	sites *[]view.Site
-	asOf  time.Time // time of sites
+	asOf  time.Time        // time of sites
+	goal  *waitgoal.Result // nil without a goal, or without sites
 	err   error
 }
 
@@ -117,8 +135,13 @@ type published struct {
 func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
 	results, wait := make([]published, len(refs)), options.GetWait()
 	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
+			return err
+		}
 		progress := a.newProgress(refs, wait)
-		out := &inOrder{emit: func(i int) error { return a.printPublished(refs[i], results[i]) }, ready: make([]bool, len(refs))}
+		out := &inOrder{ready: make([]bool, len(refs)), emit: func(i int) error {
+			return a.printPublished(refs[i], results[i], progress.finish(i, results[i].last.GetMessage()))
+		}}
 		var g errgroup.Group
 		publishing, following := make(slots, publishAtOnce), make(slots, followAtOnce)
 		for i, ref := range refs {
@@ -214,6 +237,9 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			came = wait && r.GetRevision() > 0
 			p.last = r
 			update(r)
+			if came && req.GetGoal() != nil && r.GetSitesWanted() == 0 && !r.GetDone() {
+				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
+			}
 			if r.GetRevision() == 0 || r.GetDone() || followed {
 				return nil
 			}
@@ -245,23 +271,24 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 	if !wait || p.last.GetRevision() == 0 {
 		return p
 	}
-	if p.err == nil && len(p.last.GetWhere()) > 0 {
-		sites := view.SitesOf(p.last.GetWhere())
-		p.sites, p.asOf = &sites, time.Now()
-		return p
+	where := p.last.GetWhere()
+	if len(where) == 0 && (p.err == nil || errors.Is(p.err, errTimeout)) {
+		where = askWhere(whole, c, cmp.Or(p.last.GetRef(), ref))
 	}
-	if p.err == nil || errors.Is(p.err, errTimeout) {
-		p.sites, p.asOf = askWhere(whole, c, cmp.Or(p.last.GetRef(), ref)), time.Now()
+	if len(where) > 0 {
+		p.sites, p.asOf = new(view.SitesOf(where)), time.Now()
+		if req.GetGoal() != nil {
+			p.goal = new(waitgoal.Judge(req.GetGoal(), where))
+		}
 	}
 	return p
 }
 
 // askWhere returns the state at each site, or nil if that fails.
-func askWhere(ctx context.Context, c *client.Client, ref string) *[]view.Site {
-	var sites *[]view.Site
+func askWhere(ctx context.Context, c *client.Client, ref string) (sites []*adminv1.SiteRef) {
 	err := client.Each(ctx, client.Silence, c.Where, &adminv1.WhereRequest{Ref: ref}, func(r *adminv1.WhereResponse) error {
-		if s := view.SitesOf(r.GetSites()); r.GetNoRoot() == "" {
-			sites = &s
+		if r.GetNoRoot() == "" {
+			sites = r.GetSites()
 		}
 		return nil
 	})
@@ -271,7 +298,8 @@ func askWhere(ctx context.Context, c *client.Client, ref string) *[]view.Site {
 	return sites
 }
 
-func (a *app) printPublished(ref string, p published) error {
+// printPublished prints a result. Its text has only the given notes, and a document has all.
+func (a *app) printPublished(ref string, p published, notes string) error {
 	if p.last.GetRevision() == 0 {
 		return nil // the error has the reason
 	}
@@ -281,10 +309,16 @@ func (a *app) printPublished(ref string, p published) error {
 		asOf := p.asOf.UTC().Truncate(time.Second)
 		doc.AsOf = &asOf
 	}
+	if p.goal != nil {
+		doc.Wait = waitOf(p.goal)
+	}
+	if a.flags.output == "table" {
+		doc.Message = notes
+	}
 	if err := a.printLine(doc); err != nil {
 		return err
 	}
-	if a.flags.output == "table" && p.sites != nil && missing(*p.sites) > 0 {
+	if a.flags.output == "table" && p.goal == nil && p.sites != nil && missing(*p.sites) > 0 {
 		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *p.sites, nil))
 		return err
 	}
@@ -335,6 +369,9 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 	where := "To see the reason, run: fanoutctl where " + ref
 	some := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.last.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 	switch {
+	case p.goal != nil && p.last.GetCopies() >= p.last.GetCopiesWanted():
+		code, text = p.goalVerdict()
+		return code, text, where
 	case p.err == nil && wait && !t.Complete():
 		return exitPartial, some + t.rest(), where
 	case p.err == nil:
@@ -351,11 +388,11 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 		return exitFailed, text, hint
 	case p.last.GetRevision() == 0:
 		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
-	case !wait:
+	case !wait || p.goal != nil:
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters", p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
 	case t.onlyRetries():
 		return exitPartial, some + t.rest() + "; failed sites are retried", where
-	case t.Sites > 0 && t.Complete():
+	case t.Sites > 0 && t.Complete() && p.last.GetSitesWanted() == 0:
 		return exitOK, "", "" // the last site was completed in the meantime
 	}
 	return exitTimeout, "timed out: " + some + "delivery to the others continues", where

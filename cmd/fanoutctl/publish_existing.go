@@ -48,7 +48,7 @@ func (f *existingFlags) args(refs cobra.PositionalArgs) cobra.PositionalArgs {
 
 // publishExisting publishes images from before fanout was installed, if their repositories match. Published
 // images are not listed again, so an interrupted command can be run again.
-func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun, wait bool) error {
+func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun bool, options *adminv1.PublishRequest) error {
 	refs, message, err := a.listExisting(ctx, patterns)
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun, wa
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
 		slices.SortStableFunc(refs, lowestVersionFirst) // sites put the tags as they come
-		err = a.publish(ctx, refs, &adminv1.PublishRequest{Wait: wait})
+		err = a.publish(ctx, refs, options)
 	}
 	if err == nil && message != "" {
 		return &exitError{code: exitPartial, text: screen.Clean(message), hint: "Run the command again when all registries at headquarters are available."}

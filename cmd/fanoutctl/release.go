@@ -131,7 +131,7 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	case !catalog.Ended(x):
 		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, underWay(x.GetPhase(), id))
 		if wait {
-			return a.follow(ctx, c, x.GetId(), false)
+			return a.follow(ctx, c, x.GetId(), awaitSuccess)
 		}
 	case x.GetPhase() == catalog.RolloutSucceeded:
 		var text string

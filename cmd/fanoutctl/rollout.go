@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -140,7 +141,7 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 		Args:              args(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(going, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.follow(ctx, c, args[0], true) })
+			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.follow(ctx, c, args[0], watchAll) })
 		},
 	}
 }
@@ -148,20 +149,33 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 // errOver ends a watch when the rollout has ended.
 var errOver = errors.New("the rollout has ended")
 
-// follow shows a rollout until it ends, and returns an error with the exit code for the result. With
-// documents, it prints each change; otherwise only the result, and the changes go to stderr.
-func (a *app) follow(ctx context.Context, c *client.Client, id string, documents bool) error {
-	w := &watched{a: a, documents: documents || a.flags.output == "table"}
+// followMode is the reason for which a command follows a rollout.
+type followMode int
+
+const (
+	watchAll      followMode = iota // to print each change
+	awaitSuccess                    // to print the result, after a few lines of progress
+	awaitRollback                   // likewise, but a rollback is the success
+	awaitFrozen                     // like awaitRollback, for frozen groups that return after the rollback has ended
+)
+
+// follow shows a rollout until it ends, and returns an error with the exit code for the result.
+func (a *app) follow(ctx context.Context, c *client.Client, id string, mode followMode) error {
+	w := &watched{a: a, documents: mode == watchAll || a.flags.output == "table"}
+	if mode != watchAll {
+		w.log = &rolloutLog{}
+		defer w.log.pacer.Stop()
+	}
 	if w.documents {
 		w.display = a.newDisplay()
 	}
-	came := false
+	came, said := false, seen{}
 	note := func(text string) {
-		if w.display != nil {
+		if w.display != nil && w.display.frame != nil {
 			w.display.note(text)
-			return
+		} else if said.first(text) {
+			fmt.Fprintln(a.stderr, screen.Clean(text))
 		}
-		fmt.Fprintln(a.stderr, screen.Clean(text))
 	}
 	err := explain(ctx, c, a.persist(ctx, c, &came, note, func(ctx context.Context) error {
 		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, func(r *adminv1.RolloutsResponse) error {
@@ -173,7 +187,7 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, documents
 			if err := w.show(doc); err != nil {
 				return err
 			}
-			if doc.Over() {
+			if doc.Over() && (mode != awaitFrozen || len(notBack(doc, catalog.GroupFailed)) == 0) {
 				return errOver
 			}
 			return nil
@@ -189,7 +203,13 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, documents
 				return err
 			}
 		}
+		if mode == awaitRollback || mode == awaitFrozen {
+			return rollbackVerdict(*w.last)
+		}
 		return rolloutVerdict(*w.last)
+	}
+	if w.last != nil && mode == awaitFrozen && errors.Is(err, errTimeout) {
+		return rollbackVerdict(*w.last)
 	}
 	if w.last != nil && errors.Is(err, errTimeout) {
 		return &exitError{code: exitTimeout, text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, w.last.Phase),
@@ -206,6 +226,7 @@ type watched struct {
 	a         *app
 	documents bool
 	display   *display
+	log       *rolloutLog // nil: each change is printed
 	last      *view.Rollout
 }
 
@@ -226,7 +247,11 @@ func (w *watched) show(doc view.Rollout) error {
 	if !w.documents {
 		out = w.a.stderr
 	}
-	for _, line := range doc.Changes(old) {
+	lines := doc.Changes(old)
+	if w.log != nil {
+		lines = w.log.changes(doc, w.a.stderr)
+	}
+	for _, line := range lines {
 		if _, err := fmt.Fprintln(out, line); err != nil {
 			return err
 		}
@@ -234,24 +259,41 @@ func (w *watched) show(doc view.Rollout) error {
 	return nil
 }
 
+// notBack returns the groups that got a release and have not returned, except those in some phases.
+func notBack(r view.Rollout, except ...string) (groups []string) {
+	for _, w := range r.Waves {
+		for _, g := range w.Groups {
+			if g.Attempts > 0 && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
+				groups = append(groups, g.Group)
+			}
+		}
+	}
+	return groups
+}
+
 // rolloutVerdict returns the error for a rollout that has ended, with the exit code.
 func rolloutVerdict(r view.Rollout) error {
-	if r.Phase != catalog.RolloutSucceeded {
+	return endVerdict(r, catalog.RolloutSucceeded, "succeeded", r.Partial())
+}
+
+// rollbackVerdict is rolloutVerdict for a user who has asked for the rollback.
+func rollbackVerdict(r view.Rollout) error {
+	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", notBack(r))
+}
+
+// endVerdict returns an error unless a rollout is in the wanted phase, and has left out no groups.
+func endVerdict(r view.Rollout, want, result string, groups []string) error {
+	if r.Phase != want {
 		text := fmt.Sprintf("rollout %s is %s", r.ID, r.Phase)
 		if r.Reason != "" {
 			text += ": " + r.Reason
 		}
 		return &exitError{code: exitFailed, text: text, hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID)}
 	}
-	groups := r.Partial()
 	if len(groups) == 0 {
 		return nil
 	}
-	list := strings.Join(groups[:min(5, len(groups))], ", ")
-	if len(groups) > 5 {
-		list += ", …"
-	}
-	return &exitError{code: exitPartial, text: fmt.Sprintf("rollout %s succeeded, except for: %s", r.ID, list),
+	return &exitError{code: exitPartial, text: fmt.Sprintf("rollout %s %s, except for: %s", r.ID, result, firstOf(groups)),
 		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID)}
 }
 

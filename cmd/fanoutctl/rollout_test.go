@@ -355,3 +355,38 @@ func TestFreeze(t *testing.T) {
 		t.Errorf("%v: %+v", asked, r)
 	}
 }
+
+func TestRollback_Wait(t *testing.T) {
+	frozen := release("rolled-back", "rolled-back", "offline")
+	frozen.Undone = &catalogv1.Undone{Frozen: &catalogv1.Exception{}}
+	for _, tc := range []struct {
+		first, last *catalogv1.Rollout
+		code        int
+	}{
+		{release("rolling-back"), release("rolled-back", "rolled-back", "pending"), exitOK},
+		{release("rolling-back"), release("rolled-back", "rolled-back", "offline"), exitPartial},
+		{release("rolling-back"), release("aborted"), exitFailed},
+		{frozen, release("rolled-back", "rolled-back", "rolled-back"), exitOK},
+	} {
+		for _, g := range append(tc.first.GetGroups(), tc.last.GetGroups()...) {
+			if g.GetPhase() != "pending" {
+				g.Attempts = 1
+			}
+		}
+		server := onSocket(t, &fake{
+			steer: func(*adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
+				return &adminv1.SteerRolloutResponse{Rollout: tc.first}, nil
+			},
+			rollouts: func(r *adminv1.RolloutsRequest, s rolloutsStream) error {
+				if err := known(tc.first)(r, s); err != nil {
+					return err
+				}
+				return known(tc.last)(r, s)
+			},
+		})
+		r := runCtl(t, "--server", server, "rollout", "rollback", "7f3a9c", "--yes", "--wait", "-o", "json")
+		if r.code != tc.code || !json.Valid([]byte(r.out)) {
+			t.Errorf("%v: %+v", tc.last, r)
+		}
+	}
+}

@@ -121,7 +121,8 @@ func (a *app) runSeed(
 		}
 		text := "of " + view.Bytes(total)
 		if p.board == nil {
-			text = fmt.Sprintf("%d%% %s", 10*(10*done/total), text)
+			p.note(0, fmt.Sprintf("%d%% %s", 10*(10*done/total), text))
+			return
 		}
 		p.show(0, float64(done)/float64(total), text, total-done)
 	}

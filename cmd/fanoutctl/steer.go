@@ -68,7 +68,10 @@ a rollout has ended, unless somebody pushed to the tag or a hundred newer rollou
 
 A frozen group keeps its tags. With --frozen, its tags that show images of this rollout return to the
 previous ones, too. All other changes, including later releases, wait for the end of the freeze.
-You can also run the command again with --frozen later.`},
+You can also run the command again with --frozen later.
+
+Exit codes with --wait: 0 all groups have returned; 3 some have not, because they are offline, frozen
+or failed; 1 the rollback was refused or aborted; 5 timed out (--timeout).`},
 }
 
 func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
@@ -77,7 +80,7 @@ func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
 
 func (a *app) steerCommand(s steer) *cobra.Command {
 	req := &adminv1.SteerRolloutRequest{Verb: s.verb}
-	var yes, frozen bool
+	var yes, frozen, wait bool
 	use, what, n, example := s.verb+" ID", "the ID of a rollout", 1, "7f3a9c"
 	if s.group {
 		use, what, n, example = use+" GROUP", "the ID of a rollout and a GROUP", 2, "7f3a9c hq/guangdong"
@@ -110,7 +113,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 						return err
 					}
 				}
-				return a.steer(ctx, c, req)
+				return a.steer(ctx, c, req, wait)
 			})
 		},
 	}
@@ -122,6 +125,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 	}
 	if s.verb == catalog.SteerRollback {
 		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
+		cmd.Flags().BoolVar(&wait, "wait", false, "return when the rollback has ended")
 	}
 	help := "accepted for scripts; this command asks for no confirmation"
 	if s.asks != "" {
@@ -225,7 +229,7 @@ func (s steer) question(r view.Rollout) string {
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."
 }
 
-func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest) error {
+func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest, wait bool) error {
 	r, err := client.Call(ctx, c.SteerRollout, req)
 	if err != nil {
 		return err
@@ -235,6 +239,13 @@ func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRol
 	}
 	if req.GetPast() == catalog.PastFreezes && r.GetUnchanged() == "" && r.GetRollout().GetUndone().GetFrozen() == nil {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
+	}
+	if wait {
+		mode := awaitRollback
+		if r.GetUnchanged() == "" && catalog.Ended(r.GetRollout()) && r.GetRollout().GetUndone().GetFrozen() != nil {
+			mode = awaitFrozen
+		}
+		return a.follow(ctx, c, req.GetId(), mode)
 	}
 	now := time.Now()
 	return a.print(view.RolloutOf(r.GetRollout(), nil, &now))

@@ -156,7 +156,7 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		return a.confirm(ctx, fmt.Sprintf("Delete %s at every site?", ref), "the tag was not deleted")
 	}
 	shown := 0
-	for _, s := range *sites {
+	for _, s := range view.SitesOf(sites) {
 		if s.Digest != "" && states.Ref(s.State) != states.Unsubscribed {
 			shown++
 		}

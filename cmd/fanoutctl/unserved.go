@@ -29,19 +29,19 @@ func askUnserved(
 				To: &adminv1.ImageVersion{Digest: it.GetTarget().GetDigest()}})
 		}
 	}
-	answers := make([]*[]view.Site, len(images))
+	answers := make([][]view.Site, len(images))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
 	for i, image := range images {
 		g.Go(func() error {
-			answers[i] = askWhere(ctx, c, image.GetRef())
+			answers[i] = view.SitesOf(askWhere(ctx, c, image.GetRef()))
 			return nil
 		})
 	}
 	_ = g.Wait() // what can't be asked is left out
 	var failed, others []string
 	for i, image := range images {
-		for _, s := range *cmp.Or(answers[i], new([]view.Site)) {
+		for _, s := range answers[i] {
 			state, refused := states.Ref(s.State), s.Cause == "pull-rule"
 			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
 				!slices.ContainsFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {

@@ -231,6 +231,8 @@ type Publish struct {
 	AsOf *time.Time `json:"asOf,omitempty"`
 	// PinnedUntil is when a pin ends, if it does.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
+	// Wait is set if flags said which sites to wait for.
+	Wait *PublishWait `json:"wait,omitempty"`
 }
 
 // Images is the document of `images`.
@@ -259,6 +261,8 @@ type Image struct {
 	Sites     uint32  `json:"sites,omitempty"`
 	// PinnedUntil is when a pin ends, if it does.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
+	// Wait is set if flags said which sites to wait for.
+	Wait *PublishWait `json:"wait,omitempty"`
 }
 
 // Event is one line of `events`.

@@ -1,0 +1,53 @@
+package screen
+
+import (
+	"sync"
+	"time"
+)
+
+// firstPause is the time between the first two lines of a Pacer.
+const firstPause = 10 * time.Second
+
+// Pacer keeps progress in a log short. It prints the first state at once, and then the newest one after pauses that
+// double: at most 9 lines in an hour, and 14 in a day. The zero value is ready. It is safe for concurrent use.
+type Pacer struct {
+	mu    sync.Mutex
+	state string
+	print func() // nil: the state is printed
+	pause time.Duration
+	timer *time.Timer // nil: the next state is printed at once
+}
+
+// Set notes a state, and how to print it. It ignores a state that has not changed.
+func (p *Pacer) Set(state string, print func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if state == p.state {
+		return
+	}
+	if p.state, p.print = state, print; p.timer == nil {
+		p.flush()
+	}
+}
+
+func (p *Pacer) flush() {
+	if p.timer = nil; p.print == nil {
+		return
+	}
+	p.print()
+	p.print, p.pause = nil, max(2*p.pause, firstPause)
+	p.timer = time.AfterFunc(p.pause, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.flush()
+	})
+}
+
+// Stop drops the state that is not printed yet. Call it before you print the result.
+func (p *Pacer) Stop() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.print = nil; p.timer != nil {
+		p.timer.Stop()
+	}
+}

@@ -1,0 +1,118 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/waitgoal"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// goalFlags are the flags that say what publish --wait waits for.
+type goalFlags struct {
+	goal adminv1.WaitGoal
+	min  string
+}
+
+func (f *goalFlags) add(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.StringArrayVar(&f.goal.Groups, "group", nil, "with --wait: wait only for groups that match this `PATTERN`; can be repeated")
+	flags.StringVar(&f.min, "min", "", "with --wait: how many sites must have the image, such as 300 or 95%")
+	flags.BoolVar(&f.goal.SkipOffline, "skip-offline", false, "with --wait: do not wait for sites that are offline")
+	flags.BoolVar(&f.goal.Staged, "staged", false, "with --wait: also count sites that have the content and wait for a promotion")
+}
+
+// parse returns the goal, or nil if no flag sets one.
+func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, error) {
+	if cmd.Flags().Changed("min") {
+		number, percent := strings.CutSuffix(f.min, "%")
+		switch n, err := strconv.ParseUint(number, 10, 31); {
+		case err != nil || n == 0 || percent && n > 100:
+			return nil, wrongUsage(fmt.Sprintf("--min %q is not valid", f.min),
+				"Use a number of sites, such as 300, or a whole percentage from 1% to 100%.")
+		case percent:
+			f.goal.MinPercent = uint32(n)
+		default:
+			f.goal.MinSites = uint32(n)
+		}
+	}
+	switch err := waitgoal.Check(&f.goal); {
+	case proto.Size(&f.goal) == 0:
+		return nil, nil
+	case !wait:
+		return nil, wrongUsage("--group, --min, --skip-offline and --staged require --wait",
+			"Add --wait. These flags only say what to wait for; the image goes to all sites that subscribe to it.")
+	case err != nil:
+		return nil, wrongUsage("--group: "+err.Error(), groupHint)
+	}
+	return &f.goal, nil
+}
+
+const groupHint = "Write the whole path of a group, such as 'hq/guangdong/**'. To list the groups, run: fanoutctl tree"
+
+// checkGoal refuses a goal that the fabric can't meet for any image.
+func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) error {
+	if len(goal.GetGroups()) == 0 && goal.GetMinSites() == 0 {
+		return nil
+	}
+	return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
+		var sites []*adminv1.SiteRef
+		for _, g := range t.GetGroups() {
+			for _, m := range g.GetMembers() {
+				if m.GetRegistryType() != "none" {
+					sites = append(sites, &adminv1.SiteRef{Group: g.GetGroup()})
+				}
+			}
+		}
+		switch r := waitgoal.Judge(goal, sites); {
+		case t.GetNoRoot() != "" || len(sites) == 0 || t.GetGroups()[0].GetTier() > 0: // publishing fails with the reason
+		case r.Unmatched != "":
+			return wrongUsage(fmt.Sprintf("--group %q matches no site; nothing was published", r.Unmatched), groupHint)
+		case r.Wanted > r.Sites:
+			return wrongUsage(fmt.Sprintf("--min %d is more than the %s to wait for; nothing was published", r.Wanted,
+				view.Plural(r.Sites, "site")), "Use a lower number, or a percentage such as 95%.")
+		}
+		return nil
+	})
+}
+
+// waitOf returns the result of a goal as it is printed.
+func waitOf(r *waitgoal.Result) *view.PublishWait {
+	names := func(sites []*adminv1.SiteRef) []string {
+		all := []string{}
+		for _, s := range sites {
+			all = append(all, s.GetSite())
+		}
+		return all
+	}
+	return &view.PublishWait{Met: r.Met(), Ready: r.Delivered, Wanted: r.Wanted,
+		Missing: names(r.Missing), Offline: names(r.Offline), OtherGroups: names(r.Outside)}
+}
+
+// goalVerdict returns the exit code of a wait for a goal that has ended or timed out, and the text of its error.
+func (p published) goalVerdict() (code int, text string) {
+	r, missing := p.goal, tallyOf(view.SitesOf(p.goal.Missing))
+	text = fmt.Sprintf("published as revision %d, but ", p.last.GetRevision())
+	switch {
+	case r.Met():
+		return exitOK, ""
+	case r.Unmatched != "":
+		return exitPartial, text + fmt.Sprintf("--group %q leaves no site: its sites are offline or don't subscribe to the image", r.Unmatched)
+	}
+	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
+	switch {
+	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.onlyRetries():
+		return exitTimeout, "timed out: " + text + "delivery to the others continues"
+	case missing.Failed+missing.Left > 0:
+		return exitPartial, text + missing.rest()
+	}
+	return exitPartial, text + "the others are offline or don't subscribe to the image"
+}

@@ -1,0 +1,37 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+)
+
+// PublishWait is the result of publish --wait with --group, --min, --skip-offline or --staged.
+type PublishWait struct {
+	// Met means that enough sites have the image.
+	Met bool `json:"met"`
+	// Ready is how many of the selected sites have the image, and Wanted how many must have it.
+	Ready  int `json:"ready"`
+	Wanted int `json:"wanted"`
+	// These sites lack the image: the selected ones, those that --skip-offline left out, and those outside of --group.
+	Missing     []string `json:"missing"`
+	Offline     []string `json:"offline"`
+	OtherGroups []string `json:"otherGroups"`
+}
+
+// leftOut names the first sites that lack the image, with one line for each reason.
+func (w *PublishWait) leftOut() (text string) {
+	const most = 10
+	add := func(why string, sites []string) {
+		names := Clean(strings.Join(sites[:min(len(sites), most)], ", "))
+		if len(sites) > most {
+			names += fmt.Sprintf(" and %d more", len(sites)-most)
+		}
+		if len(sites) > 0 {
+			text += fmt.Sprintf("  Left out (%s): %s\n", why, names)
+		}
+	}
+	add("offline", w.Offline)
+	add("other groups", w.OtherGroups)
+	add("not ready", w.Missing)
+	return text
+}
