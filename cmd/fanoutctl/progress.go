@@ -63,7 +63,7 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	switch text, log := progressText(r, p.wait), &p.logs[i]; {
 	case p.board != nil:
 		p.show(i, fraction(r, p.wait, most), withNotes(text, r.GetMessage()), r.GetBytesLeft())
-	case r.GetRevision() > 0 && !r.GetDone():
+	case !r.GetDone() && (r.GetRevision() > 0 || r.GetMessage() != ""):
 		log.Set(text+r.GetMessage(), func() { p.line(i, withNotes(text, log.said.newNotes(r.GetMessage()))) })
 	}
 }

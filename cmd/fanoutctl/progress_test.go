@@ -17,6 +17,9 @@ func TestProgress_ShortLog(t *testing.T) {
 		log := newLocked()
 		p := newApp(nil, log, log, func(string) string { return "" }).newProgress([]string{"app:1"}, true)
 		defer p.close()
+		if p.update(0, &adminv1.PublishResponse{Message: "scanning"}); !strings.Contains(log.String(), "scanning") {
+			t.Error("the log does not say why there is no revision yet")
+		}
 		for n := range uint32(330) {
 			p.update(0, &adminv1.PublishResponse{Revision: 7, Sites: 330, Delivered: n, Message: "a note"})
 			p.note(0, "retrying")
