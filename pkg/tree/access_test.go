@@ -13,8 +13,9 @@ import (
 
 // TestAccess_ReachesAllGroups: headquarters' table reaches each group, through one that itself can't store it
 // yet, because it has a member of the first release.
-func TestAccess_ReachesAllGroups(t *testing.T) {
-	t.Parallel()
+func TestAccess_ReachesAllGroups(t *testing.T) { inWorld(t, testAccessReachesAllGroups) }
+
+func testAccessReachesAllGroups(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -66,8 +67,9 @@ func TestAccess_ReachesAllGroups(t *testing.T) {
 
 // TestAccess_Grants: a city that subscribes to everything gets what headquarters grants, and so does the
 // province between.
-func TestAccess_Grants(t *testing.T) {
-	t.Parallel()
+func TestAccess_Grants(t *testing.T) { inWorld(t, testAccessGrants) }
+
+func testAccessGrants(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})[0]
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]

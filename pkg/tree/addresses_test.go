@@ -52,8 +52,7 @@ func TestAddresses_Change(t *testing.T) {
 			hq[2].moveTo(first, hq...)
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, name, func(t *testing.T) {
 			f := newFabric(t)
 			hq := f.group("hq", three)
 			f.start(three...)
@@ -77,7 +76,10 @@ func TestAddresses_Change(t *testing.T) {
 
 // TestAddresses_GroupOfOneMovesAndGrows: the second member even gets the address that the first had.
 func TestAddresses_GroupOfOneMovesAndGrows(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testAddressesGroupOfOneMovesAndGrows)
+}
+
+func testAddressesGroupOfOneMovesAndGrows(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	a, old := hq[0], hq[0].cfg.RaftListen

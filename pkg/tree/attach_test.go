@@ -59,7 +59,10 @@ func newShelf(contents ...string) *shelf {
 }
 
 func TestAttach_RecordsAndManifestsCascade(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testAttachRecordsAndManifestsCascade)
+}
+
+func testAttachRecordsAndManifestsCascade(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	gd := f.group("hq/gd", []string{"gd-a"}, three...)
@@ -107,8 +110,9 @@ func TestAttach_RecordsAndManifestsCascade(t *testing.T) {
 
 // TestAttach_ParentWithoutAddress: if a parent listens on all addresses, content is requested at the
 // address where it was reached.
-func TestAttach_ParentWithoutAddress(t *testing.T) {
-	t.Parallel()
+func TestAttach_ParentWithoutAddress(t *testing.T) { inWorld(t, testAttachParentWithoutAddress) }
+
+func testAttachParentWithoutAddress(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -120,8 +124,9 @@ func TestAttach_ParentWithoutAddress(t *testing.T) {
 	}
 }
 
-func TestAttach_ContinuesFromPosition(t *testing.T) {
-	t.Parallel()
+func TestAttach_ContinuesFromPosition(t *testing.T) { inWorld(t, testAttachContinuesFromPosition) }
+
+func testAttachContinuesFromPosition(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -152,8 +157,9 @@ func TestAttach_ContinuesFromPosition(t *testing.T) {
 	}
 }
 
-func TestAttach_ScopeChangeResyncs(t *testing.T) {
-	t.Parallel()
+func TestAttach_ScopeChangeResyncs(t *testing.T) { inWorld(t, testAttachScopeChangeResyncs) }
+
+func testAttachScopeChangeResyncs(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -196,8 +202,9 @@ func TestAttach_ScopeChangeResyncs(t *testing.T) {
 	until(t, "and new records still arrive", func() bool { return sz[0].shows("b/x", "v1", "bx2") })
 }
 
-func TestAttach_ConvergesAfterAnyBreak(t *testing.T) {
-	t.Parallel()
+func TestAttach_ConvergesAfterAnyBreak(t *testing.T) { inWorld(t, testAttachConvergesAfterAnyBreak) }
+
+func testAttachConvergesAfterAnyBreak(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	gd := f.group("hq/gd", []string{"gd-a", "gd-b", "gd-c"}, three...)
@@ -240,8 +247,9 @@ func TestAttach_ConvergesAfterAnyBreak(t *testing.T) {
 	until(t, "the city has its part", func() bool { return everything(sz[0]) == view })
 }
 
-func TestAttach_ForeignEpochIsReported(t *testing.T) {
-	t.Parallel()
+func TestAttach_ForeignEpochIsReported(t *testing.T) { inWorld(t, testAttachForeignEpochIsReported) }
+
+func testAttachForeignEpochIsReported(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -262,8 +270,9 @@ func TestAttach_ForeignEpochIsReported(t *testing.T) {
 	}
 }
 
-func TestAttach_RefusesOtherIdentities(t *testing.T) {
-	t.Parallel()
+func TestAttach_RefusesOtherIdentities(t *testing.T) { inWorld(t, testAttachRefusesOtherIdentities) }
+
+func testAttachRefusesOtherIdentities(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -323,8 +332,9 @@ func TestAttach_RefusesOtherIdentities(t *testing.T) {
 	gd[0].cut()
 }
 
-func TestAttach_SlowChildDelaysNoOther(t *testing.T) {
-	t.Parallel()
+func TestAttach_SlowChildDelaysNoOther(t *testing.T) { inWorld(t, testAttachSlowChildDelaysNoOther) }
+
+func testAttachSlowChildDelaysNoOther(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -373,11 +383,11 @@ func TestAttach_InvalidMessagesOfAParentAreRefused(t *testing.T) {
 		"beyond":      {Position: position(5), Records: []*catalogv1.Record{record(9)}},
 	}
 	for name, records := range invalid {
-		t.Run(name, func(t *testing.T) {
+		subtestInWorld(t, name, func(t *testing.T) {
 			f := newFabric(t)
 			hq := f.group("hq", []string{"hq-a"})
 			gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
-			stop := fakeParent(t, hq[0].cfg.FabricAdvertise, records)
+			stop := fakeParent(t, f, hq[0].cfg.FabricAdvertise, records)
 			defer stop()
 			f.start("gd-a")
 			until(t, "the state shows it", func() bool {
@@ -404,8 +414,9 @@ func record(revision uint64) *catalogv1.Record {
 }
 
 // TestAttach_RetriesAbsentParentSoon: only a refusal leads to long pauses.
-func TestAttach_RetriesAbsentParentSoon(t *testing.T) {
-	t.Parallel()
+func TestAttach_RetriesAbsentParentSoon(t *testing.T) { inWorld(t, testAttachRetriesAbsentParentSoon) }
+
+func testAttachRetriesAbsentParentSoon(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a", "hq-b"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a", "hq-b")
@@ -433,8 +444,9 @@ func TestAttach_RetriesAbsentParentSoon(t *testing.T) {
 	until(t, "it attaches", func() bool { return gd[0].node.Roster().Parent == "hq" })
 }
 
-func TestFallback_AttachesAndReturns(t *testing.T) {
-	t.Parallel()
+func TestFallback_AttachesAndReturns(t *testing.T) { inWorld(t, testFallbackAttachesAndReturns) }
+
+func testFallbackAttachesAndReturns(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -491,8 +503,9 @@ func wantPosition(parent, child *site) *catalogv1.Position {
 
 // A city's own stream still works when its province is cut off. So the heartbeats report it, to all members
 // of the city.
-func TestAttach_CutOffIsReportedBelow(t *testing.T) {
-	t.Parallel()
+func TestAttach_CutOffIsReportedBelow(t *testing.T) { inWorld(t, testAttachCutOffIsReportedBelow) }
+
+func testAttachCutOffIsReportedBelow(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")

@@ -18,7 +18,7 @@ func (s *site) alter() {
 
 // synced starts a group whose sites report no problems.
 func (f *fabric) synced(names ...string) []*site {
-	hq := calm(f.group("hq", names))
+	hq := f.group("hq", names)
 	f.start(names...)
 	for _, s := range hq {
 		s.node.Report(&treev1.SiteHealth{State: "synced"}, nil)
@@ -42,8 +42,7 @@ func compared(t *testing.T, sites []*site) {
 func TestChecksum_MemberThatDiffersStops(t *testing.T) {
 	t.Parallel()
 	for _, who := range []string{"root", "follower"} {
-		t.Run(who, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, who, func(t *testing.T) {
 			f := newFabric(t)
 			hq := f.synced(three...)
 			bad := root(t, hq)
@@ -94,8 +93,9 @@ func TestChecksum_MemberThatDiffersStops(t *testing.T) {
 }
 
 // TestChecksum_TwoMembersReport: with two members it is unknown which state is wrong.
-func TestChecksum_TwoMembersReport(t *testing.T) {
-	t.Parallel()
+func TestChecksum_TwoMembersReport(t *testing.T) { inWorld(t, testChecksumTwoMembersReport) }
+
+func testChecksumTwoMembersReport(t *testing.T) {
 	f := newFabric(t)
 	hq := f.synced(three[:2]...)
 	hq[0].publish("app", "v1", "1")
@@ -120,9 +120,12 @@ func TestChecksum_TwoMembersReport(t *testing.T) {
 
 // TestChecksum_ComparesOneVersionOnly: another version may store more for the same state.
 func TestChecksum_ComparesOneVersionOnly(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testChecksumComparesOneVersionOnly)
+}
+
+func testChecksumComparesOneVersionOnly(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	hq[2].cfg.Version = "another"
 	f.start(three...)
 	hq[2].publish("app", "v1", "1")
@@ -137,9 +140,12 @@ func TestChecksum_ComparesOneVersionOnly(t *testing.T) {
 
 // TestChecksum_UnversionedReportsNothing: two builds without a version may be different releases.
 func TestChecksum_UnversionedReportsNothing(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testChecksumUnversionedReportsNothing)
+}
+
+func testChecksumUnversionedReportsNothing(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	for _, s := range hq[:2] {
 		s.cfg.Version = tree.Unversioned
 	}

@@ -55,8 +55,7 @@ func untilCloned(t *testing.T, hq []*site, site, x, y string) {
 func TestClone_OfAGroupBelow(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"gd-a", "sz-a"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, name, func(t *testing.T) {
 			f := newFabric(t)
 			hq := f.group("hq", []string{"hq-a"})
 			gd, sz := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0], f.group("hq/gd/sz", []string{"sz-a"}, "gd-a")[0]
@@ -89,8 +88,7 @@ func TestClone_OfAGroupBelow(t *testing.T) {
 func TestClone_OfAMember(t *testing.T) {
 	t.Parallel()
 	for _, leads := range []bool{false, true} {
-		t.Run(map[bool]string{false: "follower", true: "root"}[leads], func(t *testing.T) {
-			t.Parallel()
+		subtestInWorld(t, map[bool]string{false: "follower", true: "root"}[leads], func(t *testing.T) {
 			f := newFabric(t)
 			hq := f.group("hq", three)
 			for _, s := range hq {
@@ -127,10 +125,11 @@ func TestClone_OfAMember(t *testing.T) {
 
 // TestClone_NeedsTwoLiveStreams: streams that were replaced may stay open and deliver old messages, as after a restart,
 // a move or an election behind a slow link. That is no clone. Two roots that both keep answering are one.
-func TestClone_NeedsTwoLiveStreams(t *testing.T) {
-	t.Parallel()
+func TestClone_NeedsTwoLiveStreams(t *testing.T) { inWorld(t, testCloneNeedsTwoLiveStreams) }
+
+func testCloneNeedsTwoLiveStreams(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))
+	hq := f.group("hq", []string{"hq-a"})
 	hq[0].cfg.Timeouts.Silence, hq[0].cfg.Timeouts.Call = timeout, timeout
 	hq[0].start()
 	founded(t, root(t, hq))

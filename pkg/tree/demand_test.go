@@ -21,14 +21,15 @@ func subscription(from, n int) *catalogv1.Subscription {
 // TestDemand_TooManyPatterns: equal patterns of cities count once. A city whose patterns do not fit is
 // refused with the reason, while its province and the other cities still receive records. When another city
 // is gone for good, its patterns are dropped.
-func TestDemand_TooManyPatterns(t *testing.T) {
-	t.Parallel()
+func TestDemand_TooManyPatterns(t *testing.T) { inWorld(t, testDemandTooManyPatterns) }
+
+func testDemandTooManyPatterns(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))
-	gd := calm(f.group("hq/gd", []string{"gd-a"}, "hq-a"))
-	sz := calm(f.group("hq/gd/sz", []string{"sz-a"}, "gd-a"))
-	fs := calm(f.group("hq/gd/fs", []string{"fs-a"}, "gd-a"))
-	zh := calm(f.group("hq/gd/zh", []string{"zh-a"}, "gd-a"))
+	hq := f.group("hq", []string{"hq-a"})
+	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
+	sz := f.group("hq/gd/sz", []string{"sz-a"}, "gd-a")
+	fs := f.group("hq/gd/fs", []string{"fs-a"}, "gd-a")
+	zh := f.group("hq/gd/zh", []string{"zh-a"}, "gd-a")
 	gd[0].cfg.Timeouts.Gone = time.Second
 	for s, sub := range map[*site]*catalogv1.Subscription{
 		gd[0]: subscription(0, 0), sz[0]: subscription(0, 3000), fs[0]: subscription(1000, 2000),
@@ -69,11 +70,12 @@ func TestDemand_TooManyPatterns(t *testing.T) {
 
 // TestDemand_OfEarlierVersion: a province that has stored more patterns than its parent accepts can
 // attach again, because the cities with these patterns are gone.
-func TestDemand_OfEarlierVersion(t *testing.T) {
-	t.Parallel()
+func TestDemand_OfEarlierVersion(t *testing.T) { inWorld(t, testDemandOfEarlierVersion) }
+
+func testDemandOfEarlierVersion(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))
-	gd := calm(f.group("hq/gd", []string{"gd-a"}, "hq-a"))
+	hq := f.group("hq", []string{"hq-a"})
+	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
 	gd[0].cfg.Settings = &catalogv1.GroupSettings{Subscribe: subscription(0, 0)}
 	f.start("gd-a")
 	root(t, gd)

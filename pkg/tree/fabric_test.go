@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -29,7 +30,9 @@ import (
 
 	"github.com/fanout-io/fanout/internal/callerr"
 	"github.com/fanout-io/fanout/internal/deflate"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/ramdisk"
+	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -43,11 +46,14 @@ func TestMain(m *testing.M) {
 
 const timeout = 2 * time.Minute
 
-// fabric is a tree of groups in one process, connected over loopback.
+// fabric is a tree of groups in one process, connected in memory. Benchmarks and fuzz targets use loopback.
 type fabric struct {
 	t     testing.TB
 	dir   string
-	host  string // 127.x.y: each fabric has its own addresses
+	env   *env.Env // listens on all addresses of the fabric
+	world *world.World
+	hosts sync.Map // *world.Host by IP address
+	host  string   // without a world: 127.x.y
 	next  int
 	sites map[string]*site
 	mu    sync.Mutex
@@ -78,16 +84,29 @@ type site struct {
 	alters func(proto.Message)
 }
 
-// The fabrics of this process are numbered from a random number on, so that no two of them share an address.
-var (
-	firstFabric = rand.Uint32N(250 * 250)
-	fabrics     atomic.Uint32
-)
+// inWorld runs a test in virtual time, in parallel with other tests. It cannot have subtests: see subtestInWorld.
+func inWorld(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, test)
+}
+
+func subtestInWorld(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) { inWorld(t, test) })
+}
 
 func newFabric(t testing.TB) *fabric {
-	n := firstFabric + fabrics.Add(1)
-	f := &fabric{t: t, dir: t.TempDir(), host: fmt.Sprintf("127.%d.%d", 1+n/250%250, 1+n%250),
-		sites: map[string]*site{}}
+	f := &fabric{t: t, dir: t.TempDir(), sites: map[string]*site{}, env: env.Real(),
+		host: fmt.Sprintf("127.%d.%d", 1+rand.N(250), 1+rand.N(250))}
+	if _, isTest := t.(*testing.T); isTest {
+		f.world = world.New(t, 1)
+		f.world.Link(world.Anywhere, world.Anywhere).Shape(0, 500*time.Microsecond) // so time passes while clients are busy
+		f.env = f.world.Host("home", "").Env()
+		f.env.Listen = func(network, addr string) (net.Listener, error) {
+			ip, _, _ := net.SplitHostPort(addr)
+			host, _ := f.hosts.Load(ip)
+			return host.(*world.Host).Env().Listen(network, addr)
+		}
+	}
 	t.Cleanup(func() {
 		var wg sync.WaitGroup
 		for _, s := range f.sites {
@@ -98,9 +117,21 @@ func newFabric(t testing.TB) *fabric {
 	return f
 }
 
+// addr returns an address on a new host.
 func (f *fabric) addr(port int) string {
 	f.next++
-	return fmt.Sprintf("%s.%d:%d", f.host, f.next, port)
+	if f.world == nil {
+		return fmt.Sprintf("%s.%d:%d", f.host, f.next, port)
+	}
+	host := f.world.Host(fmt.Sprint("host", f.next), "")
+	f.hosts.Store(host.IP.String(), host)
+	return host.Addr(port)
+}
+
+func (f *fabric) listen(addr string) (net.Listener, error) { return f.env.Listen("tcp", addr) }
+
+func (f *fabric) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return f.env.Dial(ctx, "tcp", addr)
 }
 
 func quick() tree.Timeouts {
@@ -124,7 +155,7 @@ func (f *fabric) group(path string, names []string, parents ...string) []*site {
 		host, _, _ := net.SplitHostPort(members[name])
 		s := &site{f: f, incarnation: 1, cfg: tree.Config{
 			Site: name, Group: path, Version: "test", RaftListen: members[name], Members: members,
-			FabricAdvertise: net.JoinHostPort(host, "7400"), RegistryType: "oci", Timeouts: quick(),
+			FabricAdvertise: net.JoinHostPort(host, "7400"), RegistryType: "oci", Timeouts: quick(), Env: f.env,
 			Settings: &catalogv1.GroupSettings{Subscribe: &catalogv1.Subscription{
 				Repositories: []string{"**"}}},
 		}}
@@ -135,18 +166,6 @@ func (f *fabric) group(path string, names []string, parents ...string) []*site {
 		out = append(out, s)
 	}
 	return out
-}
-
-// calm gives a group that has not started long timeouts, so that a busy machine does not cause elections. It
-// is for tests that are not about elections.
-func calm(sites []*site) []*site {
-	for _, s := range sites {
-		t := &s.cfg.Timeouts
-		t.Heartbeat, t.Election, t.Lease = 1500*time.Millisecond, 1500*time.Millisecond, 1200*time.Millisecond
-		t.Stream = 400 * time.Millisecond // nor does it make members unreachable
-		t.Checksum = 2 * t.Stream         // members report at that interval
-	}
-	return sites
 }
 
 func (f *fabric) start(names ...string) {
@@ -187,7 +206,7 @@ func (s *site) start() {
 	if s.old {
 		node.KnowLevel(0)
 	}
-	ln, err := net.Listen("tcp", s.cfg.FabricAdvertise)
+	ln, err := s.f.listen(s.cfg.FabricAdvertise)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -217,9 +236,7 @@ func (s *site) dial(_ context.Context, addr string) (grpc.ClientConnInterface, e
 		return c, nil
 	}
 	c, err := grpc.NewClient("passthrough:///"+cmp.Or(s.detour[addr], addr), append(callerr.Options(
-		func(ctx context.Context, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
-		}, insecure.NewCredentials()),
+		s.f.dial, insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)),
 		// Like the agents. Otherwise gRPC waits longer before it dials a site again that was away for some
 		// seconds.

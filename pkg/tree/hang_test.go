@@ -10,15 +10,17 @@ import (
 
 // TestAttach_TriesHangingRootLast: a root whose process is stopped accepts connections but sends
 // nothing. A child that has lost it must try another parent first.
-func TestAttach_TriesHangingRootLast(t *testing.T) {
-	t.Parallel()
+func TestAttach_TriesHangingRootLast(t *testing.T) { inWorld(t, testAttachTriesHangingRootLast) }
+
+func testAttachTriesHangingRootLast(t *testing.T) {
 	leaveHangingRoot(t, true)
 }
 
 // TestAttach_LeavesHangingRootEarly: a child does not wait for its connection to fail if the other parents have
 // elected a root.
-func TestAttach_LeavesHangingRootEarly(t *testing.T) {
-	t.Parallel()
+func TestAttach_LeavesHangingRootEarly(t *testing.T) { inWorld(t, testAttachLeavesHangingRootEarly) }
+
+func testAttachLeavesHangingRootEarly(t *testing.T) {
 	leaveHangingRoot(t, false)
 }
 
@@ -29,7 +31,7 @@ func leaveHangingRoot(t *testing.T, drop bool) {
 	r := root(t, hq)
 	others := slices.DeleteFunc(slices.Clone(three), func(name string) bool { return name == r.cfg.Site })
 	gd := f.group("hq/gd", []string{"gd-a"}, append([]string{r.cfg.Site}, others...)...)
-	mute := newMute(t, r.cfg.FabricAdvertise)
+	mute := newMute(t, f, r.cfg.FabricAdvertise)
 	gd[0].detour = map[string]string{r.cfg.FabricAdvertise: mute.addr}
 	gd[0].cfg.Timeouts.Silence = 2 * timeout // silence alone does not end its stream
 	f.start("gd-a")
@@ -66,8 +68,8 @@ type mute struct {
 	conns []net.Conn
 }
 
-func newMute(t testing.TB, to string) *mute {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+func newMute(t testing.TB, f *fabric, to string) *mute {
+	l, err := f.listen(f.addr(7400))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +91,7 @@ func newMute(t testing.TB, to string) *mute {
 				continue
 			default:
 			}
-			up, err := net.Dial("tcp", to)
+			up, err := f.dial(t.Context(), to)
 			if err != nil {
 				_ = c.Close()
 				continue

@@ -17,13 +17,14 @@ import (
 )
 
 // TestDropped_SaysWhy: when a parent ends a child's stream, the child and the parent's health name the cause.
-func TestDropped_SaysWhy(t *testing.T) {
-	t.Parallel()
+func TestDropped_SaysWhy(t *testing.T) { inWorld(t, testDroppedSaysWhy) }
+
+func testDroppedSaysWhy(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))
+	hq := f.group("hq", []string{"hq-a"})
 	f.start("hq-a")
 	root(t, hq)
-	conn, err := grpc.NewClient(hq[0].cfg.FabricAdvertise,
+	conn, err := grpc.NewClient("passthrough:///"+hq[0].cfg.FabricAdvertise, grpc.WithContextDialer(f.dial),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
@@ -61,10 +62,11 @@ func TestDropped_SaysWhy(t *testing.T) {
 
 // TestHealth_LongReport: a child with very much to report stays attached, and its parent stores the report in
 // short.
-func TestHealth_LongReport(t *testing.T) {
-	t.Parallel()
+func TestHealth_LongReport(t *testing.T) { inWorld(t, testHealthLongReport) }
+
+func testHealthLongReport(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))[0]
+	hq := f.group("hq", []string{"hq-a"})[0]
 	hq.cfg.Timeouts.Silence = timeout // this child sends nothing while it writes a long message
 	f.start("hq-a")
 	founded(t, root(t, []*site{hq}))

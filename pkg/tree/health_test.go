@@ -1,7 +1,6 @@
 package tree_test
 
 import (
-	"net"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -17,7 +16,8 @@ func (s *site) dialTest(addr string) (grpc.ClientConnInterface, error) {
 	if s.conns == nil {
 		s.conns = map[string]*grpc.ClientConn{}
 	}
-	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithContextDialer(s.f.dial),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err == nil {
 		s.f.t.Cleanup(func() { _ = c.Close() })
 	}
@@ -25,9 +25,9 @@ func (s *site) dialTest(addr string) (grpc.ClientConnInterface, error) {
 }
 
 // fakeParent is a parent that accepts every child and then sends these records.
-func fakeParent(t *testing.T, addr string, records *treev1.Records) (stop func()) {
+func fakeParent(t *testing.T, f *fabric, addr string, records *treev1.Records) (stop func()) {
 	t.Helper()
-	ln, err := net.Listen("tcp", addr)
+	ln, err := f.listen(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +76,9 @@ func logFailedView(t *testing.T, v *tree.HealthView) {
 	}
 }
 
-func TestHealth_RollsUpToHeadquarters(t *testing.T) {
-	t.Parallel()
+func TestHealth_RollsUpToHeadquarters(t *testing.T) { inWorld(t, testHealthRollsUpToHeadquarters) }
+
+func testHealthRollsUpToHeadquarters(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	gd := f.group("hq/gd", []string{"gd-a", "gd-b", "gd-c"}, three...)

@@ -1,7 +1,6 @@
 package tree_test
 
 import (
-	"net"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -34,12 +33,15 @@ func (liar) Attach(stream grpc.BidiStreamingServer[treev1.AttachRequest, treev1.
 }
 
 func TestAttach_TriesTheNextParentAfterInvalidMessages(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testAttachTriesTheNextParentAfterInvalidMessages)
+}
+
+func testAttachTriesTheNextParentAfterInvalidMessages(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})[0]
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
 	addr := f.addr(7400)
-	ln, err := net.Listen("tcp", addr)
+	ln, err := f.listen(addr)
 	if err != nil {
 		t.Fatal(err)
 	}

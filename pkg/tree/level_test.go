@@ -33,7 +33,10 @@ func (s *site) upgrade() {
 }
 
 func TestLevel_GroupOfOneHasItsOwnAtOnce(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testLevelGroupOfOneHasItsOwnAtOnce)
+}
+
+func testLevelGroupOfOneHasItsOwnAtOnce(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	hq[0].old = true
@@ -52,10 +55,11 @@ func TestLevel_GroupOfOneHasItsOwnAtOnce(t *testing.T) {
 
 // TestLevel_FollowsTheOldestMember upgrades a group member by member. The level rises with the last one, even
 // if a member is down, and stays after elections, restarts and snapshots.
-func TestLevel_FollowsTheOldestMember(t *testing.T) {
-	t.Parallel()
+func TestLevel_FollowsTheOldestMember(t *testing.T) { inWorld(t, testLevelFollowsTheOldestMember) }
+
+func testLevelFollowsTheOldestMember(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	for _, s := range hq {
 		s.old = true
 	}
@@ -103,9 +107,12 @@ func TestLevel_FollowsTheOldestMember(t *testing.T) {
 // TestLevel_RefusesMembersThatAreTooOld: a joining member, and one that was replaced by an older version, are
 // refused. Both can continue after an upgrade.
 func TestLevel_RefusesMembersThatAreTooOld(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testLevelRefusesMembersThatAreTooOld)
+}
+
+func testLevelRefusesMembersThatAreTooOld(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	level(t, hq, catalog.FeatureLevel)
 
@@ -141,10 +148,11 @@ func TestLevel_RefusesMembersThatAreTooOld(t *testing.T) {
 
 // TestLevel_LateRequest: a request that a member sent before its upgrade arrives after it. The member still counts as
 // reachable.
-func TestLevel_LateRequest(t *testing.T) {
-	t.Parallel()
+func TestLevel_LateRequest(t *testing.T) { inWorld(t, testLevelLateRequest) }
+
+func testLevelLateRequest(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	level(t, hq, catalog.FeatureLevel)
 	r := root(t, hq)
@@ -175,8 +183,9 @@ func TestLevel_LateRequest(t *testing.T) {
 }
 
 // TestRun_EndsAtNewerSnapshot: raft alone would request the same snapshot forever.
-func TestRun_EndsAtNewerSnapshot(t *testing.T) {
-	t.Parallel()
+func TestRun_EndsAtNewerSnapshot(t *testing.T) { inWorld(t, testRunEndsAtNewerSnapshot) }
+
+func testRunEndsAtNewerSnapshot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")

@@ -105,7 +105,10 @@ func wantErr(t testing.TB, err, kind error, words ...string) {
 
 // TestMembers_GrowFromOneToThreeAndBack: the child follows all the time, and receives nothing twice.
 func TestMembers_GrowFromOneToThreeAndBack(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testMembersGrowFromOneToThreeAndBack)
+}
+
+func testMembersGrowFromOneToThreeAndBack(t *testing.T) {
 	f := newFabric(t)
 	a := f.group("hq", []string{"hq-a"})[0]
 	b := f.newcomer("hq-b", a, a)
@@ -176,7 +179,10 @@ func TestMembers_GrowFromOneToThreeAndBack(t *testing.T) {
 }
 
 func TestMembers_RemovedStaysOutUntilAdded(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testMembersRemovedStaysOutUntilAdded)
+}
+
+func testMembersRemovedStaysOutUntilAdded(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three) // every configuration always lists all three
 	f.start(three...)
@@ -241,8 +247,9 @@ func TestMembers_RemovedStaysOutUntilAdded(t *testing.T) {
 	})
 }
 
-func TestMembers_RemovedWhileDown(t *testing.T) {
-	t.Parallel()
+func TestMembers_RemovedWhileDown(t *testing.T) { inWorld(t, testMembersRemovedWhileDown) }
+
+func testMembersRemovedWhileDown(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -283,7 +290,9 @@ func TestMembers_RemovedWhileDown(t *testing.T) {
 	}
 }
 
-func TestMembers_Refusals(t *testing.T) {
+func TestMembers_Refusals(t *testing.T) { inWorld(t, testMembersRefusals) }
+
+func testMembersRefusals(t *testing.T) {
 	f := newFabric(t)
 	a := f.group("hq", []string{"hq-a"})[0]
 	f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -350,7 +359,10 @@ func TestMembers_Refusals(t *testing.T) {
 // TestMembers_RefusesLogOfAnotherGroup: raft compares only index and term, and would accept the entries
 // of another group as its own.
 func TestMembers_RefusesLogOfAnotherGroup(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testMembersRefusesLogOfAnotherGroup)
+}
+
+func testMembersRefusesLogOfAnotherGroup(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	a := hq[0]
@@ -384,8 +396,9 @@ func TestMembers_RefusesLogOfAnotherGroup(t *testing.T) {
 
 // TestMembers_ReportsGroupOfItsOwn: with the disk of a group of one, an agent elects itself, whatever
 // its configuration.
-func TestMembers_ReportsGroupOfItsOwn(t *testing.T) {
-	t.Parallel()
+func TestMembers_ReportsGroupOfItsOwn(t *testing.T) { inWorld(t, testMembersReportsGroupOfItsOwn) }
+
+func testMembersReportsGroupOfItsOwn(t *testing.T) {
 	f := newFabric(t)
 	a := f.group("hq", []string{"hq-a"})[0]
 	d := f.newcomer("hq-d", a)
@@ -410,8 +423,9 @@ func TestMembers_ReportsGroupOfItsOwn(t *testing.T) {
 
 // TestMembers_RenamedAlone: under another name, the only member of a group gets no root, and says why. With its old name it
 // continues.
-func TestMembers_RenamedAlone(t *testing.T) {
-	t.Parallel()
+func TestMembers_RenamedAlone(t *testing.T) { inWorld(t, testMembersRenamedAlone) }
+
+func testMembersRenamedAlone(t *testing.T) {
 	f := newFabric(t)
 	a := f.group("hq", []string{"hq-typo"})[0]
 	a.start()
@@ -447,9 +461,12 @@ func TestMembers_RenamedAlone(t *testing.T) {
 }
 
 func TestMembers_TheNextRootFinishesARemoval(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testMembersTheNextRootFinishesARemoval)
+}
+
+func testMembersTheNextRootFinishesARemoval(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	until(t, "all are known", func() bool { return members(root(t, hq)) == "hq-a hq-b hq-c" })
 	// The state after a root died between the two steps of its own removal.
@@ -478,9 +495,12 @@ func TestMembers_TheNextRootFinishesARemoval(t *testing.T) {
 }
 
 func TestLead_TransfersOnlyToSuitableMembers(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testLeadTransfersOnlyToSuitableMembers)
+}
+
+func testLeadTransfersOnlyToSuitableMembers(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	hq[2].cfg.RegistryType = "none"
 	f.start(three...)
 	report := func() {
@@ -522,8 +542,9 @@ func TestLead_TransfersOnlyToSuitableMembers(t *testing.T) {
 	wantErr(t, err, tree.ErrRefused, "no other member")
 }
 
-func TestGroupOfTwo_Warns(t *testing.T) {
-	t.Parallel()
+func TestGroupOfTwo_Warns(t *testing.T) { inWorld(t, testGroupOfTwoWarns) }
+
+func testGroupOfTwoWarns(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a", "hq-b"})
 	f.start("hq-a", "hq-b")

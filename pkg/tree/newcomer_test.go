@@ -76,10 +76,11 @@ func sitesOf(s *site, group string) (names []string) {
 
 // TestNewcomer_SpeaksOnlyForItself: a site that is not known as one of its group's can't replace the group's
 // root. While the root is down it is served, but what it says of the known sites does not count.
-func TestNewcomer_SpeaksOnlyForItself(t *testing.T) {
-	t.Parallel()
+func TestNewcomer_SpeaksOnlyForItself(t *testing.T) { inWorld(t, testNewcomerSpeaksOnlyForItself) }
+
+func testNewcomerSpeaksOnlyForItself(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))[0]
+	hq := f.group("hq", []string{"hq-a"})[0]
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
 	f.start("hq-a", "gd-a")
 	gd.node.Report(&treev1.SiteHealth{State: "synced", RegistryOk: true}, nil)
@@ -143,10 +144,11 @@ func TestNewcomer_SpeaksOnlyForItself(t *testing.T) {
 
 // TestNewcomer_TakesOver: if all members were replaced, the new ones speak for the group after a while. Former
 // members may still return.
-func TestNewcomer_TakesOver(t *testing.T) {
-	t.Parallel()
+func TestNewcomer_TakesOver(t *testing.T) { inWorld(t, testNewcomerTakesOver) }
+
+func testNewcomerTakesOver(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))[0]
+	hq := f.group("hq", []string{"hq-a"})[0]
 	hq.cfg.Timeouts.Newcomer = 500 * time.Millisecond
 	old := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
 	f.group("hq/gd", []string{"gd-b"}, "hq-a")
@@ -167,8 +169,9 @@ func TestNewcomer_TakesOver(t *testing.T) {
 
 // TestNewcomer_NewRoot: a former site may also return if headquarters has another root than when a newcomer took its
 // place, and that newcomer is attached.
-func TestNewcomer_NewRoot(t *testing.T) {
-	t.Parallel()
+func TestNewcomer_NewRoot(t *testing.T) { inWorld(t, testNewcomerNewRoot) }
+
+func testNewcomerNewRoot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	for _, s := range hq {
@@ -196,8 +199,9 @@ func TestNewcomer_NewRoot(t *testing.T) {
 
 // TestNewcomer_Restart: a former site may also return if headquarters was restarted since a newcomer took its place, and
 // its log no longer has that.
-func TestNewcomer_Restart(t *testing.T) {
-	t.Parallel()
+func TestNewcomer_Restart(t *testing.T) { inWorld(t, testNewcomerRestart) }
+
+func testNewcomerRestart(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})[0]
 	hq.cfg.Timeouts.Newcomer, hq.cfg.SnapshotBytes = 500*time.Millisecond, 1
@@ -236,10 +240,11 @@ func TestNewcomer_Restart(t *testing.T) {
 
 // TestHealth_OnlyOfOwnSites: a child can't report on a site of another group, also while that is down, nor
 // claim a revision that does not exist yet.
-func TestHealth_OnlyOfOwnSites(t *testing.T) {
-	t.Parallel()
+func TestHealth_OnlyOfOwnSites(t *testing.T) { inWorld(t, testHealthOnlyOfOwnSites) }
+
+func testHealthOnlyOfOwnSites(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a"}))[0]
+	hq := f.group("hq", []string{"hq-a"})[0]
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
 	f.start("hq-a", "gd-a")
 	gd.node.Report(&treev1.SiteHealth{State: "syncing"}, nil)

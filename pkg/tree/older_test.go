@@ -46,8 +46,9 @@ func (s streamToOlder) SendMsg(m any) error {
 
 // TestAttach_OlderParent: a parent that can't decompress and does not rest gets plain messages, and a whole
 // acknowledgement at each tick.
-func TestAttach_OlderParent(t *testing.T) {
-	t.Parallel()
+func TestAttach_OlderParent(t *testing.T) { inWorld(t, testAttachOlderParent) }
+
+func testAttachOlderParent(t *testing.T) {
 	f := newFabric(t)
 	hq, gd := f.group("hq", []string{"hq-a"})[0], f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
 	var acks atomic.Int64

@@ -24,7 +24,10 @@ import (
 var three = []string{"hq-a", "hq-b", "hq-c"}
 
 func TestGroup_FoundsItselfAndProposesFromAnyMember(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testGroupFoundsItselfAndProposesFromAnyMember)
+}
+
+func testGroupFoundsItselfAndProposesFromAnyMember(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -52,7 +55,10 @@ func TestGroup_FoundsItselfAndProposesFromAnyMember(t *testing.T) {
 }
 
 func TestFounding_WaitsForAllAndRefusesOtherLists(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testFoundingWaitsForAllAndRefusesOtherLists)
+}
+
+func testFoundingWaitsForAllAndRefusesOtherLists(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start("hq-a", "hq-b")
@@ -72,7 +78,10 @@ func TestFounding_WaitsForAllAndRefusesOtherLists(t *testing.T) {
 }
 
 func TestGroup_LosesNothingAcknowledgedWhenRootsDie(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testGroupLosesNothingAcknowledgedWhenRootsDie)
+}
+
+func testGroupLosesNothingAcknowledgedWhenRootsDie(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -150,7 +159,10 @@ func TestGroup_LosesNothingAcknowledgedWhenRootsDie(t *testing.T) {
 }
 
 func TestGroup_SnapshotsByBytesAndRestarts(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testGroupSnapshotsByBytesAndRestarts)
+}
+
+func testGroupSnapshotsByBytesAndRestarts(t *testing.T) {
 	f := newFabric(t)
 	one := f.group("hq", []string{"solo"})
 	one[0].cfg.SnapshotBytes = 4 << 10
@@ -170,7 +182,10 @@ func TestGroup_SnapshotsByBytesAndRestarts(t *testing.T) {
 }
 
 func TestGroup_EmptyDiskJoinsAsAnotherServer(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testGroupEmptyDiskJoinsAsAnotherServer)
+}
+
+func testGroupEmptyDiskJoinsAsAnotherServer(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -207,13 +222,16 @@ func TestGroup_EmptyDiskJoinsAsAnotherServer(t *testing.T) {
 }
 
 func TestRaftListener_RefusesOtherServerID(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testRaftListenerRefusesOtherServerID)
+}
+
+func testRaftListenerRefusesOtherServerID(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")
 	root(t, hq)
 	open := func(to string) error {
-		conn, err := net.Dial("tcp", hq[0].cfg.RaftListen)
+		conn, err := f.dial(t.Context(), hq[0].cfg.RaftListen)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -238,7 +256,7 @@ func TestRaftListener_RefusesOtherServerID(t *testing.T) {
 		t.Errorf("a channel to the server: %v, want it open", err)
 	}
 	for _, bytes := range [][]byte{{0}, {0xFA, 0xFF, 0xFF, 0xFF, 0xFF}, {0xFA, 0, 0, 0, 2, 0xFF, 0xFF}} {
-		conn, err := net.Dial("tcp", hq[0].cfg.RaftListen)
+		conn, err := f.dial(t.Context(), hq[0].cfg.RaftListen)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -252,15 +270,16 @@ func TestRaftListener_RefusesOtherServerID(t *testing.T) {
 }
 
 // TestRaftListener_SilentClients: clients that connect and say nothing keep no member out.
-func TestRaftListener_SilentClients(t *testing.T) {
-	t.Parallel()
+func TestRaftListener_SilentClients(t *testing.T) { inWorld(t, testRaftListenerSilentClients) }
+
+func testRaftListenerSilentClients(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	hq[0].cfg.Timeouts.Call = timeout // nor does it help to wait until they are disconnected
 	f.start("solo")
 	root(t, hq)
 	dial := func() net.Conn {
-		conn, err := net.Dial("tcp", hq[0].cfg.RaftListen)
+		conn, err := f.dial(t.Context(), hq[0].cfg.RaftListen)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -281,7 +300,10 @@ func TestRaftListener_SilentClients(t *testing.T) {
 }
 
 func TestPropose_RevisionsStayConsecutiveAmongRefusals(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testProposeRevisionsStayConsecutiveAmongRefusals)
+}
+
+func testProposeRevisionsStayConsecutiveAmongRefusals(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")
@@ -323,8 +345,9 @@ func TestPropose_RevisionsStayConsecutiveAmongRefusals(t *testing.T) {
 	}
 }
 
-func TestPropose_Errors(t *testing.T) {
-	t.Parallel()
+func TestPropose_Errors(t *testing.T) { inWorld(t, testProposeErrors) }
+
+func testProposeErrors(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start("hq-a")
@@ -375,10 +398,11 @@ func (h *hungRoot) Vouch(ctx context.Context, _ *treev1.VouchRequest) (*treev1.V
 
 // TestPropose_EndsWhenTheRootHangs: a proposal to a root that does not respond ends when another root is
 // elected, and can be repeated there.
-func TestPropose_EndsWhenTheRootHangs(t *testing.T) {
-	t.Parallel()
+func TestPropose_EndsWhenTheRootHangs(t *testing.T) { inWorld(t, testProposeEndsWhenTheRootHangs) }
+
+func testProposeEndsWhenTheRootHangs(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	r := root(t, hq)
 	var me, next *site
@@ -391,7 +415,7 @@ func TestPropose_EndsWhenTheRootHangs(t *testing.T) {
 		return len(me.node.Roster().Members) == 2 && len(r.node.Roster().Members) == 2
 	})
 
-	ln, err := net.Listen("tcp", f.addr(7400))
+	ln, err := f.listen(f.addr(7400))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -429,8 +453,9 @@ func TestPropose_EndsWhenTheRootHangs(t *testing.T) {
 	until(t, "it is published", func() bool { return next.shows("app", "v1", "1") })
 }
 
-func TestRun_EndsAtUnknownCommand(t *testing.T) {
-	t.Parallel()
+func TestRun_EndsAtUnknownCommand(t *testing.T) { inWorld(t, testRunEndsAtUnknownCommand) }
+
+func testRunEndsAtUnknownCommand(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")
@@ -449,8 +474,9 @@ func TestRun_EndsAtUnknownCommand(t *testing.T) {
 	hq[0].done <- nil
 }
 
-func TestWitness_TransfersLeadership(t *testing.T) {
-	t.Parallel()
+func TestWitness_TransfersLeadership(t *testing.T) { inWorld(t, testWitnessTransfersLeadership) }
+
+func testWitnessTransfersLeadership(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	hq[0].cfg.RegistryType = "none"
@@ -473,7 +499,10 @@ func TestWitness_TransfersLeadership(t *testing.T) {
 }
 
 func TestCarrier_IsTheFirstWhoseRegistryWorks(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testCarrierIsTheFirstWhoseRegistryWorks)
+}
+
+func testCarrierIsTheFirstWhoseRegistryWorks(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)

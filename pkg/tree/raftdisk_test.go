@@ -16,9 +16,12 @@ func diskFails(s *site) func() bool {
 }
 
 func TestFullDisk_FollowerCatchesUpWhenSpaceIsFree(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testFullDiskFollowerCatchesUpWhenSpaceIsFree)
+}
+
+func testFullDiskFollowerCatchesUpWhenSpaceIsFree(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three)) // a member that cannot write its log does not learn of another root either
+	hq := f.group("hq", three) // a member that cannot write its log does not learn of another root either
 	f.start(three...)
 	r := root(t, hq)
 	r.publish("app", "first", "1")
@@ -43,8 +46,9 @@ func TestFullDisk_FollowerCatchesUpWhenSpaceIsFree(t *testing.T) {
 	})
 }
 
-func TestFullDisk_RootGivesUpLeadership(t *testing.T) {
-	t.Parallel()
+func TestFullDisk_RootGivesUpLeadership(t *testing.T) { inWorld(t, testFullDiskRootGivesUpLeadership) }
+
+func testFullDiskRootGivesUpLeadership(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -69,7 +73,10 @@ func TestFullDisk_RootGivesUpLeadership(t *testing.T) {
 }
 
 func TestFullDisk_OnlyMemberKeepsLeadershipAndWaits(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testFullDiskOnlyMemberKeepsLeadershipAndWaits)
+}
+
+func testFullDiskOnlyMemberKeepsLeadershipAndWaits(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})[0]
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
@@ -103,8 +110,9 @@ func TestFullDisk_OnlyMemberKeepsLeadershipAndWaits(t *testing.T) {
 	})
 }
 
-func TestFullDisk_StopsAndStartsOnIt(t *testing.T) {
-	t.Parallel()
+func TestFullDisk_StopsAndStartsOnIt(t *testing.T) { inWorld(t, testFullDiskStopsAndStartsOnIt) }
+
+func testFullDiskStopsAndStartsOnIt(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})[0]
 	f.start("hq-a")

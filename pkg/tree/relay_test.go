@@ -40,10 +40,11 @@ func (s *site) sources() map[string]string {
 	return out
 }
 
-func TestAttach_ParentsBehindNAT(t *testing.T) {
-	t.Parallel()
+func TestAttach_ParentsBehindNAT(t *testing.T) { inWorld(t, testAttachParentsBehindNAT) }
+
+func testAttachParentsBehindNAT(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	r := root(t, hq)
 	others := slices.DeleteFunc(slices.Clone(hq), func(s *site) bool { return s == r })
@@ -77,10 +78,11 @@ func TestAttach_ParentsBehindNAT(t *testing.T) {
 }
 
 // TestRelay_ChecksTheCaller: the member that relays checks the child, and the root believes only members.
-func TestRelay_ChecksTheCaller(t *testing.T) {
-	t.Parallel()
+func TestRelay_ChecksTheCaller(t *testing.T) { inWorld(t, testRelayChecksTheCaller) }
+
+func testRelayChecksTheCaller(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	for _, s := range hq {
 		s.cfg.AuthorizePeer = func(_ context.Context, group, _ string) error {
 			if group != "hq" {
@@ -116,12 +118,13 @@ func TestRelay_ChecksTheCaller(t *testing.T) {
 }
 
 // TestRelay_LeavesHangingRoot: the child has no other address, and its own connection stays alive.
-func TestRelay_LeavesHangingRoot(t *testing.T) {
-	t.Parallel()
+func TestRelay_LeavesHangingRoot(t *testing.T) { inWorld(t, testRelayLeavesHangingRoot) }
+
+func testRelayLeavesHangingRoot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	r, gate := hq[0], hq[1]
-	mute := newMute(t, r.cfg.FabricAdvertise)
+	mute := newMute(t, f, r.cfg.FabricAdvertise)
 	gate.detour = map[string]string{r.cfg.FabricAdvertise: mute.addr}
 	gd := f.group("hq/gd", []string{"gd-a"})[0]
 	gd.behindNAT(hq, gate)

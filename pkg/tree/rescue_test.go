@@ -76,10 +76,11 @@ func renew(t testing.TB, sites []*site) *site {
 
 // TestRestore_ChildrenContinue: records, tombstones and groups are restored in parts, even after an
 // interrupted restore. Children that are not ahead continue without a resync.
-func TestRestore_ChildrenContinue(t *testing.T) {
-	t.Parallel()
+func TestRestore_ChildrenContinue(t *testing.T) { inWorld(t, testRestoreChildrenContinue) }
+
+func testRestoreChildrenContinue(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	gd := f.group("hq/gd", []string{"gd-a"}, three...)
 	f.start("hq-a", "hq-b", "hq-c", "gd-a")
 	root(t, hq).publish("app", "v1", "one")
@@ -148,10 +149,11 @@ func (s *site) misses(other *site) {
 	})
 }
 
-func TestRestore_Refusals(t *testing.T) {
-	t.Parallel()
+func TestRestore_Refusals(t *testing.T) { inWorld(t, testRestoreRefusals) }
+
+func testRestoreRefusals(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", []string{"hq-a", "hq-b"}))
+	hq := f.group("hq", []string{"hq-a", "hq-b"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
 	f.start("hq-a", "hq-b", "gd-a")
 	r := root(t, hq)
@@ -189,11 +191,12 @@ func TestRestore_Refusals(t *testing.T) {
 
 // TestAccept_ReplacesCatalog: a group, and then the one below it, replaces its catalog by an epoch that
 // does not continue it, but only when an operator accepts that epoch.
-func TestAccept_ReplacesCatalog(t *testing.T) {
-	t.Parallel()
+func TestAccept_ReplacesCatalog(t *testing.T) { inWorld(t, testAcceptReplacesCatalog) }
+
+func testAcceptReplacesCatalog(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
-	gd := calm(f.group("hq/gd", trio("gd"), "hq-a"))
+	gd := f.group("hq/gd", trio("gd"), "hq-a")
 	sz := f.group("hq/gd/sz", []string{"sz-a"}, "gd-a", "gd-b", "gd-c")
 	f.start("hq-a", "gd-a", "gd-b", "gd-c", "sz-a")
 	// Members that don't report become unreachable, which would hide the state that this test waits for.
@@ -270,8 +273,9 @@ func TestAccept_ReplacesCatalog(t *testing.T) {
 }
 
 // TestAccept_Empty: a group without records follows a headquarters that was created again, without an operator.
-func TestAccept_Empty(t *testing.T) {
-	t.Parallel()
+func TestAccept_Empty(t *testing.T) { inWorld(t, testAcceptEmpty) }
+
+func testAcceptEmpty(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -323,11 +327,12 @@ func acceptOffered(t testing.TB, sites []*site) (epoch string, held *catalogv1.P
 	return epoch, held
 }
 
-func TestAccept_Refusals(t *testing.T) {
-	t.Parallel()
+func TestAccept_Refusals(t *testing.T) { inWorld(t, testAcceptRefusals) }
+
+func testAcceptRefusals(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
-	gd := calm(f.group("hq/gd", []string{"gd-a", "gd-b"}, "hq-a"))
+	gd := f.group("hq/gd", []string{"gd-a", "gd-b"}, "hq-a")
 	f.start("gd-a", "gd-b")
 	r := root(t, gd)
 	follower := gd[0]

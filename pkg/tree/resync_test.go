@@ -24,8 +24,9 @@ func fill(t *testing.T, hq *site, n int) {
 
 // TestResync_ServesTheGroupsBelow: during the resync of a province, changes still reach its cities, and the
 // cities need no resync themselves.
-func TestResync_ServesTheGroupsBelow(t *testing.T) {
-	t.Parallel()
+func TestResync_ServesTheGroupsBelow(t *testing.T) { inWorld(t, testResyncServesTheGroupsBelow) }
+
+func testResyncServesTheGroupsBelow(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -68,8 +69,9 @@ func TestResync_ServesTheGroupsBelow(t *testing.T) {
 }
 
 // TestResync_Resumes: a resync continues after a broken link and after a crash of the leader.
-func TestResync_Resumes(t *testing.T) {
-	t.Parallel()
+func TestResync_Resumes(t *testing.T) { inWorld(t, testResyncResumes) }
+
+func testResyncResumes(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -116,8 +118,9 @@ func TestResync_Resumes(t *testing.T) {
 
 // TestResync_ComesOnce: a city that subscribes to more keeps its content until its province has the rest, and
 // then receives a single resync.
-func TestResync_ComesOnce(t *testing.T) {
-	t.Parallel()
+func TestResync_ComesOnce(t *testing.T) { inWorld(t, testResyncComesOnce) }
+
+func testResyncComesOnce(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -150,8 +153,9 @@ func TestResync_ComesOnce(t *testing.T) {
 
 // TestResync_SendsTheDifference: a city's subscription changes that of its province, and neither gets a record twice. A
 // province that keeps few tags gets the others when its first city attaches.
-func TestResync_SendsTheDifference(t *testing.T) {
-	t.Parallel()
+func TestResync_SendsTheDifference(t *testing.T) { inWorld(t, testResyncSendsTheDifference) }
+
+func testResyncSendsTheDifference(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")

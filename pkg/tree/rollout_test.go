@@ -36,10 +36,11 @@ func observeChange(id string, seen uint64, state string) *catalogv1.Change {
 // TestPropose_Rollouts: any member forwards an operator's changes of a rollout, and the response keeps the
 // kind of a refusal. Only the root may report observations of a rollout. A staged push belongs to the root's
 // own group, whatever its proposer states.
-func TestPropose_Rollouts(t *testing.T) {
-	t.Parallel()
+func TestPropose_Rollouts(t *testing.T) { inWorld(t, testProposeRollouts) }
+
+func testProposeRollouts(t *testing.T) {
 	f := newFabric(t)
-	hq := calm(f.group("hq", three))
+	hq := f.group("hq", three)
 	f.start(three...)
 	r := root(t, hq)
 	until(t, "it is founded", func() bool { return r.position().GetEpoch() != "" })
@@ -97,8 +98,9 @@ func TestPropose_Rollouts(t *testing.T) {
 
 // TestPropose_UnexpectedRevisions: changes are applied even if an earlier one in the same entry takes
 // more revisions than the root expected.
-func TestPropose_UnexpectedRevisions(t *testing.T) {
-	t.Parallel()
+func TestPropose_UnexpectedRevisions(t *testing.T) { inWorld(t, testProposeUnexpectedRevisions) }
+
+func testProposeUnexpectedRevisions(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")
@@ -152,8 +154,9 @@ func TestPropose_UnexpectedRevisions(t *testing.T) {
 
 // TestAttach_SendsOnlySubtree: a province and its cities receive nothing about other provinces,
 // neither in changes nor in a resync. The target of each is the same as at headquarters.
-func TestAttach_SendsOnlySubtree(t *testing.T) {
-	t.Parallel()
+func TestAttach_SendsOnlySubtree(t *testing.T) { inWorld(t, testAttachSendsOnlySubtree) }
+
+func testAttachSendsOnlySubtree(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "solo")
@@ -227,8 +230,9 @@ func TestAttach_SendsOnlySubtree(t *testing.T) {
 }
 
 // TestRestore_CarriesDelivery: a saved catalog contains the policies, headquarters' freeze and the rollouts.
-func TestRestore_CarriesDelivery(t *testing.T) {
-	t.Parallel()
+func TestRestore_CarriesDelivery(t *testing.T) { inWorld(t, testRestoreCarriesDelivery) }
+
+func testRestoreCarriesDelivery(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")

@@ -9,8 +9,9 @@ import (
 
 // Each member knows which members share its storage, in the same order: the carrier first, then by name. Only
 // members with a working registry are included.
-func TestRoster_Sharing(t *testing.T) {
-	t.Parallel()
+func TestRoster_Sharing(t *testing.T) { inWorld(t, testRosterSharing) }
+
+func testRosterSharing(t *testing.T) {
 	f := newFabric(t)
 	names := []string{"hq-a", "hq-b", "hq-c", "hq-d"}
 	hq := f.group("hq", names)

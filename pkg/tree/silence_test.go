@@ -44,7 +44,7 @@ func (s *straits) behind(t testing.TB, f *fabric, to *site) {
 	t.Helper()
 	to.cfg.RaftAdvertise = to.cfg.RaftListen
 	to.cfg.RaftListen = f.addr(7401)
-	ln, err := net.Listen("tcp", to.cfg.RaftAdvertise)
+	ln, err := f.listen(to.cfg.RaftAdvertise)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,12 +57,12 @@ func (s *straits) behind(t testing.TB, f *fabric, to *site) {
 			if err != nil {
 				return
 			}
-			wg.Go(func() { s.pass(ctx, c, to.cfg) })
+			wg.Go(func() { s.pass(ctx, f, c, to.cfg) })
 		}
 	})
 }
 
-func (s *straits) pass(ctx context.Context, c net.Conn, to tree.Config) {
+func (s *straits) pass(ctx context.Context, f *fabric, c net.Conn, to tree.Config) {
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	greeting := &bytes.Buffer{}
@@ -70,7 +70,7 @@ func (s *straits) pass(ctx context.Context, c net.Conn, to tree.Config) {
 	if err != nil {
 		return
 	}
-	up, err := net.Dial("tcp", to.RaftListen)
+	up, err := f.dial(ctx, to.RaftListen)
 	if err != nil {
 		return
 	}
@@ -121,8 +121,9 @@ func (h liveStream) Read(p []byte) (int, error) {
 // TestGroup_ReplacedRootStops: the message of a root to one member is delayed until another root is
 // elected, while its messages to the other member arrive. The response then has the newer term. No goroutine
 // may block on a response that is no longer needed, so that each member can stop.
-func TestGroup_ReplacedRootStops(t *testing.T) {
-	t.Parallel()
+func TestGroup_ReplacedRootStops(t *testing.T) { inWorld(t, testGroupReplacedRootStops) }
+
+func testGroupReplacedRootStops(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	ways := &straits{hold: map[[2]string]chan struct{}{}}

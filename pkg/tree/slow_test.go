@@ -14,8 +14,9 @@ import (
 )
 
 // A child attaches although every answer takes longer than a call may.
-func TestAttach_BehindALongQueue(t *testing.T) {
-	t.Parallel()
+func TestAttach_BehindALongQueue(t *testing.T) { inWorld(t, testAttachBehindALongQueue) }
+
+func testAttachBehindALongQueue(t *testing.T) {
 	f := newFabric(t)
 	f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")[0]
@@ -31,8 +32,9 @@ func TestAttach_BehindALongQueue(t *testing.T) {
 }
 
 // A link that breaks often must be able to carry the first message of records.
-func TestAttach_BeginsWithASmallMessage(t *testing.T) {
-	t.Parallel()
+func TestAttach_BeginsWithASmallMessage(t *testing.T) { inWorld(t, testAttachBeginsWithASmallMessage) }
+
+func testAttachBeginsWithASmallMessage(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	f.start("hq-a")

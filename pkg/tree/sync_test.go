@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"testing"
 	"time"
 
@@ -25,8 +24,9 @@ func (s *site) sync() {
 	}
 }
 
-func TestSync_ShowsAcknowledgedChanges(t *testing.T) {
-	t.Parallel()
+func TestSync_ShowsAcknowledgedChanges(t *testing.T) { inWorld(t, testSyncShowsAcknowledgedChanges) }
+
+func testSyncShowsAcknowledgedChanges(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -49,8 +49,9 @@ func TestSync_ShowsAcknowledgedChanges(t *testing.T) {
 
 // TestSync_NeedsMajority: a root that is cut off stays leader for a while, and does not know
 // what the others commit.
-func TestSync_NeedsMajority(t *testing.T) {
-	t.Parallel()
+func TestSync_NeedsMajority(t *testing.T) { inWorld(t, testSyncNeedsMajority) }
+
+func testSyncNeedsMajority(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	for _, s := range hq {
@@ -78,8 +79,9 @@ func TestSync_NeedsMajority(t *testing.T) {
 }
 
 // TestSync_AsksNextRoot: the root hangs during the call, and another one is elected.
-func TestSync_AsksNextRoot(t *testing.T) {
-	t.Parallel()
+func TestSync_AsksNextRoot(t *testing.T) { inWorld(t, testSyncAsksNextRoot) }
+
+func testSyncAsksNextRoot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -93,7 +95,7 @@ func TestSync_AsksNextRoot(t *testing.T) {
 	until(t, "all are connected", func() bool {
 		return len(me.node.Roster().Members) == 2 && len(r.node.Roster().Members) == 2
 	})
-	ln, err := net.Listen("tcp", f.addr(7400))
+	ln, err := f.listen(f.addr(7400))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,8 +138,9 @@ func TestSync_AsksNextRoot(t *testing.T) {
 }
 
 // TestSync_AfterASnapshot: a member that restored its state from a snapshot knows its index.
-func TestSync_AfterASnapshot(t *testing.T) {
-	t.Parallel()
+func TestSync_AfterASnapshot(t *testing.T) { inWorld(t, testSyncAfterASnapshot) }
+
+func testSyncAfterASnapshot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
@@ -169,8 +172,9 @@ func TestSync_AfterASnapshot(t *testing.T) {
 }
 
 // TestSync_OfOneMember writes no entry to the log, because the disk may be full.
-func TestSync_OfOneMember(t *testing.T) {
-	t.Parallel()
+func TestSync_OfOneMember(t *testing.T) { inWorld(t, testSyncOfOneMember) }
+
+func testSyncOfOneMember(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"solo"})
 	f.start("solo")
@@ -183,8 +187,9 @@ func TestSync_OfOneMember(t *testing.T) {
 
 // TestSync_OfARootFromASnapshot: the last entry of a snapshot may not be a command, and then no other
 // member's state ever reports that index.
-func TestSync_OfARootFromASnapshot(t *testing.T) {
-	t.Parallel()
+func TestSync_OfARootFromASnapshot(t *testing.T) { inWorld(t, testSyncOfARootFromASnapshot) }
+
+func testSyncOfARootFromASnapshot(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)

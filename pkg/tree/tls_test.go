@@ -78,8 +78,9 @@ func (a *authority) secure(s *site, name string) {
 	}
 }
 
-func TestTLS_RaftChecksIdentity(t *testing.T) {
-	t.Parallel()
+func TestTLS_RaftChecksIdentity(t *testing.T) { inWorld(t, testTLSRaftChecksIdentity) }
+
+func testTLSRaftChecksIdentity(t *testing.T) {
 	a := newAuthority(t)
 	f := newFabric(t)
 	hq := f.group("hq", three)

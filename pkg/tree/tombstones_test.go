@@ -20,7 +20,10 @@ import (
 // Tombstones are dropped when every site and group has passed them, in each group independently, and not
 // while a group below is away.
 func TestTombstones_DroppedWhenAllHavePassed(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testTombstonesDroppedWhenAllHavePassed)
+}
+
+func testTombstonesDroppedWhenAllHavePassed(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -78,8 +81,9 @@ func TestTombstones_DroppedWhenAllHavePassed(t *testing.T) {
 
 // TestTombstones_SurviveAResync: headquarters drops a tombstone when the province has it. The province keeps
 // it for a member that is away, even if a new subscription causes a resync.
-func TestTombstones_SurviveAResync(t *testing.T) {
-	t.Parallel()
+func TestTombstones_SurviveAResync(t *testing.T) { inWorld(t, testTombstonesSurviveAResync) }
+
+func testTombstonesSurviveAResync(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a")
@@ -123,7 +127,10 @@ func TestTombstones_SurviveAResync(t *testing.T) {
 // TestTombstones_DropsNoMoreThanNeeded: a group below that has received the deletion, but not the changes
 // after it, must not need a resync.
 func TestTombstones_DropsNoMoreThanNeeded(t *testing.T) {
-	t.Parallel()
+	inWorld(t, testTombstonesDropsNoMoreThanNeeded)
+}
+
+func testTombstonesDropsNoMoreThanNeeded(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a"})
 	f.start("hq-a")
@@ -142,8 +149,9 @@ func TestTombstones_DropsNoMoreThanNeeded(t *testing.T) {
 
 // TestTombstones_Bounded: tombstones that wait for absent sites are pruned beyond a limit. Then headquarters confirms
 // those deletions with its signature, and nothing else.
-func TestTombstones_Bounded(t *testing.T) {
-	t.Parallel()
+func TestTombstones_Bounded(t *testing.T) { inWorld(t, testTombstonesBounded) }
+
+func testTombstonesBounded(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, sz := signedFabric(t, file)
@@ -204,8 +212,9 @@ func TestTombstones_Bounded(t *testing.T) {
 
 // TestTombstones_WaitForHeadquarters: the limit drops no tombstone that a member of headquarters has not applied, since
 // that member would publish the tag again.
-func TestTombstones_WaitForHeadquarters(t *testing.T) {
-	t.Parallel()
+func TestTombstones_WaitForHeadquarters(t *testing.T) { inWorld(t, testTombstonesWaitForHeadquarters) }
+
+func testTombstonesWaitForHeadquarters(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a", "hq-b", "hq-c"})
 	f.start("hq-a", "hq-b", "hq-c")

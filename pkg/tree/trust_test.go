@@ -108,8 +108,9 @@ func (s *site) check(repo, tag string) error {
 
 // TestTrust_AlteredRecord: a province that changes a record on its way can't make its city apply it. Once the
 // province works again, the city gets the record of headquarters without a new push.
-func TestTrust_AlteredRecord(t *testing.T) {
-	t.Parallel()
+func TestTrust_AlteredRecord(t *testing.T) { inWorld(t, testTrustAlteredRecord) }
+
+func testTrustAlteredRecord(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, sz := signedFabric(t, file)
@@ -153,8 +154,9 @@ func TestTrust_AlteredRecord(t *testing.T) {
 
 // TestTrust_SignedLater: records from before headquarters signed, and those that came through an older agent, are
 // signed later without a push.
-func TestTrust_SignedLater(t *testing.T) {
-	t.Parallel()
+func TestTrust_SignedLater(t *testing.T) { inWorld(t, testTrustSignedLater) }
+
+func testTrustSignedLater(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, sz := signedFabric(t, file)
@@ -196,8 +198,9 @@ func TestTrust_SignedLater(t *testing.T) {
 }
 
 // TestTrust_KeyChange replaces the signing key while pushes go on.
-func TestTrust_KeyChange(t *testing.T) {
-	t.Parallel()
+func TestTrust_KeyChange(t *testing.T) { inWorld(t, testTrustKeyChange) }
+
+func testTrustKeyChange(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, _, sz := signedFabric(t, file)
@@ -248,8 +251,9 @@ func TestTrust_KeyChange(t *testing.T) {
 }
 
 // TestTrust_VerifiedOnce: after a restart a group verifies only the records that are new.
-func TestTrust_VerifiedOnce(t *testing.T) {
-	t.Parallel()
+func TestTrust_VerifiedOnce(t *testing.T) { inWorld(t, testTrustVerifiedOnce) }
+
+func testTrustVerifiedOnce(t *testing.T) {
 	if n := verifiedAfterRestart(t, 1000, 500); n == 0 || n > 1000 {
 		t.Errorf("the city has verified %d of 1501 records after its restart", n)
 	}
@@ -279,8 +283,9 @@ func verifiedAfterRestart(t testing.TB, many, recent int) int {
 }
 
 // TestTrust_Withheld: a province that passes on nothing new is noticed.
-func TestTrust_Withheld(t *testing.T) {
-	t.Parallel()
+func TestTrust_Withheld(t *testing.T) { inWorld(t, testTrustWithheld) }
+
+func testTrustWithheld(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, sz := signedFabric(t, file)
@@ -305,8 +310,9 @@ func TestTrust_Withheld(t *testing.T) {
 }
 
 // TestTrust_Access: a table of who may do what that a province changed is not stored.
-func TestTrust_Access(t *testing.T) {
-	t.Parallel()
+func TestTrust_Access(t *testing.T) { inWorld(t, testTrustAccess) }
+
+func testTrustAccess(t *testing.T) {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, sz := signedFabric(t, file)

@@ -76,8 +76,9 @@ func through(group string, from ...*site) error {
 	return errors.New("no member has a tunnel")
 }
 
-func TestTunnel_ParentCallsItsChildren(t *testing.T) {
-	t.Parallel()
+func TestTunnel_ParentCallsItsChildren(t *testing.T) { inWorld(t, testTunnelParentCallsItsChildren) }
+
+func testTunnelParentCallsItsChildren(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	gd := f.group("hq/gd", []string{"gd-a"}, three...)
@@ -116,8 +117,9 @@ func TestTunnel_ParentCallsItsChildren(t *testing.T) {
 	until(t, "it is back", func() bool { return through("hq/gd", rest...) == nil })
 }
 
-func TestTunnel_RefusesOthers(t *testing.T) {
-	t.Parallel()
+func TestTunnel_RefusesOthers(t *testing.T) { inWorld(t, testTunnelRefusesOthers) }
+
+func testTunnelRefusesOthers(t *testing.T) {
 	f := newFabric(t)
 	f.group("hq", []string{"hq-a"})[0].cfg.AuthorizePeer = func(_ context.Context, group, site string) error {
 		if group == "hq/bad" {

@@ -15,8 +15,9 @@ import (
 
 // TestUnpublished_IsReportedBelow: all groups learn which pushes in their scope headquarters has not
 // published, which of its registries cannot be read, and when that is over.
-func TestUnpublished_IsReportedBelow(t *testing.T) {
-	t.Parallel()
+func TestUnpublished_IsReportedBelow(t *testing.T) { inWorld(t, testUnpublishedIsReportedBelow) }
+
+func testUnpublishedIsReportedBelow(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", []string{"hq-a", "hq-b", "hq-c"})
 	gd := f.group("hq/gd", []string{"gd-a"}, "hq-a", "hq-b", "hq-c")
