@@ -6,7 +6,6 @@ package deliver
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -84,7 +83,8 @@ func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours st
 
 // Remove deletes the tag of a deleted record. The tag showed ours at a time.
 func (dr *Deliverer) Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error {
-	rollout, back := strings.CutPrefix(rec.GetPublishedBy(), "rollout/")
+	rollout := desired.ChangedBy(rec)
+	back := rollout != ""
 	if !back {
 		rollout = ""
 	}

@@ -2,7 +2,6 @@ package deliver
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
@@ -24,7 +23,7 @@ func (d *delivery) waitsInLine() bool {
 	}
 	raw, _ := dr.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(raw, dr.Config.Group, d.ours)
-	justChanged := strings.HasPrefix(raw.GetPublishedBy(), "rollout/") &&
+	justChanged := desired.ChangedBy(raw) != "" &&
 		time.Since(raw.GetPublishedAt().AsTime()) < rollbackArrival
 	again := st.Base == digest
 	return (again || rollout == "" && !justChanged) && dr.Refs.WaitInLine(d.ref, again)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -19,7 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// phase orders the tags of a release. An artifact is whatever is no container image. A cluster may deploy it as soon as
+// phase orders the tags of a release. An artifact is anything but a container image. A cluster may deploy it as soon as
 // its tag moves, so it comes after the images, and goes back before them.
 //
 // A move waits only for earlier phases, so no two moves wait for each other. A completed phase is never undone. Each
@@ -67,7 +66,7 @@ func (dr *Deliverer) goesBack(m *move) bool {
 		return true
 	}
 	raw, _ := dr.Desired.Record(m.ref)
-	if raw.GetPublishedBy() == "rollout/"+desired.ReleaseFor(raw, dr.Config.Group).GetRollout() {
+	if id := desired.ChangedBy(raw); id != "" && id == desired.ReleaseFor(raw, dr.Config.Group).GetRollout() {
 		return false // an old digest may be promoted again
 	}
 	st, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
@@ -133,7 +132,7 @@ func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Re
 // sameStep returns the records that a rollout has changed at the same time as raw, and their last revision. They belong
 // together even if the rollout's releases were removed from them.
 func sameStep(snap *catalog.Snapshot, raw *catalogv1.Record) (step []*catalogv1.Record, last uint64) {
-	if !strings.HasPrefix(raw.GetPublishedBy(), "rollout/") {
+	if desired.ChangedBy(raw) == "" {
 		return nil, 0
 	}
 	for rec := range snap.Since(max(raw.GetRevision(), maxStep) - maxStep) {

@@ -3,8 +3,8 @@ package deliver
 import (
 	"context"
 	"errors"
-	"strings"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -17,7 +17,7 @@ func (dr *Deliverer) needsProof(m *move) bool {
 		return false
 	}
 	raw, _ := dr.Desired.Record(m.ref)
-	return m.returns || len(raw.GetReleases()) > 0 || strings.HasPrefix(raw.GetPublishedBy(), "rollout/")
+	return m.returns || len(raw.GetReleases()) > 0 || desired.ChangedBy(raw) != ""
 }
 
 // proveServed puts the image into its repository without a tag, and returns an error unless a client can pull it from

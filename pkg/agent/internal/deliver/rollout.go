@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -25,7 +24,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 	}
 	with := dr.movingWith(raw, rollout, back)
 	if len(with) == 0 {
-		if len(raw.GetReleases()) == 0 && !strings.HasPrefix(raw.GetPublishedBy(), "rollout/") {
+		if len(raw.GetReleases()) == 0 && desired.ChangedBy(raw) == "" {
 			return false, nil
 		}
 		m := dr.newMove(dr.Desired.Project(raw), ours, time.Now())

@@ -2,7 +2,6 @@ package desired
 
 import (
 	"cmp"
-	"strings"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -56,7 +55,7 @@ func lastRollout(raw *catalogv1.Record, group string) (id string, rank int) {
 	if id := ReleaseFor(raw, group).GetRollout(); id != "" {
 		return id, 2
 	}
-	if id, ok := strings.CutPrefix(raw.GetPublishedBy(), "rollout/"); ok {
+	if id := ChangedBy(raw); id != "" {
 		return id, 1
 	}
 	return "", 0

@@ -2,6 +2,7 @@ package desired
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -95,6 +96,14 @@ func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back 
 	}
 	rollout = WithdrawnBy(raw, group, ours)
 	return rollout, rollout != ""
+}
+
+// ChangedBy returns the rollout that made the last change of a record, or "".
+func ChangedBy(rec *catalogv1.Record) string {
+	if id, ok := strings.CutPrefix(rec.GetPublishedBy(), "rollout/"); ok {
+		return id
+	}
+	return ""
 }
 
 // WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".

@@ -2,9 +2,9 @@ package refs
 
 import (
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -28,7 +28,7 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 // Preference returns the priority that a record has at every site.
 func Preference(raw *catalogv1.Record) transferv1.Priority {
 	// A rollback that has ended leaves no release.
-	byRollout := strings.HasPrefix(raw.GetPublishedBy(), "rollout/") ||
+	byRollout := desired.ChangedBy(raw) != "" ||
 		slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 	switch {
 	case catalog.Urgent(raw, time.Now()):
