@@ -94,7 +94,7 @@ func TestActions_NameCommands(t *testing.T) {
 	}
 	walk(root)
 	for name := range actions {
-		if name == "verify --repair" || name == "unpublish --purge" || name == "ca revoke user" {
+		if strings.Contains(name, " --") || name == "ca revoke user" {
 			continue
 		}
 		if commands[name] == nil {

@@ -2,8 +2,6 @@ package main
 
 import (
 	"cmp"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -72,7 +70,7 @@ func (a *app) target() (target, error) {
 		t.tls.Cert = cmp.Or(t.tls.Cert, ctx.TLS.Cert)
 		t.tls.Key = cmp.Or(t.tls.Key, ctx.TLS.Key)
 		t.tls.CA = cmp.Or(t.tls.CA, ctx.TLS.CA)
-		if t.tls.Cert == ctx.TLS.Cert || t.tls.CA == ctx.TLS.CA { // otherwise the files may be of another fabric
+		if t.tls.Cert != "" && t.tls.Cert == ctx.TLS.Cert || t.tls.CA == ctx.TLS.CA { // otherwise the files may be of another fabric
 			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, ctx.TLS.TrustDomain)
 		}
 	}
@@ -88,13 +86,13 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	data, err := bounded.ReadFileUpTo(file, 1<<20)
+	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return "", &advice.Problem{What: "can't read the certificate: " + err.Error(), Err: err,
 			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files."}
 	}
-	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil && len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" {
+	for _, c := range certs {
+		if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" {
 			return c.URIs[0].Host, nil
 		}
 	}

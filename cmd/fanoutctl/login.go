@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,7 +82,7 @@ func (a *app) logoutCommand() *cobra.Command {
 		Example: "  fanoutctl logout",
 		RunE: func(*cobra.Command, []string) error {
 			t, err := a.target()
-			if err != nil {
+			if err = cmp.Or(err, t.noDomain); err != nil {
 				return err
 			}
 			there, err := userconf.RemoveLogin(userconf.LoginPath(a.env, t.tls.TrustDomain))

@@ -261,8 +261,6 @@ type Image struct {
 	Sites     uint32  `json:"sites,omitempty"`
 	// PinnedUntil is when a pin ends, if it does.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
-	// Wait is set if flags said which sites to wait for.
-	Wait *PublishWait `json:"wait,omitempty"`
 }
 
 // Event is one line of `events`.

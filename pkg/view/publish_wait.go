@@ -2,7 +2,8 @@ package view
 
 import (
 	"fmt"
-	"strings"
+
+	"github.com/fanout-io/fanout/internal/phrase"
 )
 
 // PublishWait is the result of publish --wait with --group, --min, --skip-offline or --staged.
@@ -22,12 +23,8 @@ type PublishWait struct {
 func (w *PublishWait) leftOut() (text string) {
 	const most = 10
 	add := func(why string, sites []string) {
-		names := Clean(strings.Join(sites[:min(len(sites), most)], ", "))
-		if len(sites) > most {
-			names += fmt.Sprintf(" and %d more", len(sites)-most)
-		}
 		if len(sites) > 0 {
-			text += fmt.Sprintf("  Left out (%s): %s\n", why, names)
+			text += fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, most)))
 		}
 	}
 	add("offline", w.Offline)
