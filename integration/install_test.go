@@ -182,7 +182,7 @@ func TestInstall_ReadmeOnHosts(t *testing.T) {
 	release := hq.build("prod/web:2")
 	hq.run("podman push " + release)
 	hq.prints("sh -c 'fanoutctl where prod/web:2; true'", `gd-a .* held`)
-	node.fails(ctrPull+release, "not found|wave")
+	node.fails(ctrPull+release, "wave")
 	node.fails(podmanPull+release, "wave")
 	hq.run("fanoutctl promote prod/web:2 --yes --wait")
 	node.pulls("prod/web:2")
@@ -204,7 +204,7 @@ func TestInstall_ReadmeOnHosts(t *testing.T) {
 	}
 	mirror("")
 	node.pulls("team/app:1")
-	node.fails(ctrPull+release, "not found|subscribe")
+	node.fails(ctrPull+release, "subscribe")
 	node.fails(podmanPull+release, "subscribe")
 	mirror(" --parent")
 	hq.run("ip link set eth0 down")
