@@ -83,12 +83,7 @@ func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours st
 
 // Remove deletes the tag of a deleted record. The tag showed ours at a time.
 func (dr *Deliverer) Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error {
-	rollout := desired.ChangedBy(rec)
-	back := rollout != ""
-	if !back {
-		rollout = ""
-	}
-	return dr.moveAlone(ctx, dr.newMove(rec, ours, seenAt), rollout)
+	return dr.moveAlone(ctx, dr.newMove(rec, ours, seenAt), desired.ChangedBy(rec))
 }
 
 // Trim removes a tag that this site delivered, since the group keeps newer ones. No hold keeps its content,
