@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -70,6 +71,10 @@ command wrote.`,
 // askMirror asks an agent for what the files need.
 func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror.Mirror, error) {
 	tree, err := oneTree(ctx, c)
+	if status.Code(err) == codes.PermissionDenied {
+		return nil, &advice.Problem{What: status.Convert(err).Message(),
+			Hint: "If your role covers a region, ask an agent there with --server, and name headquarters' registry with --name."}
+	}
 	if err != nil {
 		return nil, err
 	}

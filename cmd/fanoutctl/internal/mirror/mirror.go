@@ -54,6 +54,8 @@ type Mirror struct {
 	// Steps are what else a node needs.
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
+
+	silent string // a site whose settings had to be guessed
 }
 
 func (m *Mirror) add(path, content string) { m.Files = append(m.Files, File{path, header + content}) }
@@ -63,7 +65,7 @@ func (m *Mirror) warn(format string, args ...any) {
 }
 
 // Write writes the files below a directory that stands for the root of a node. It writes none if one of them would
-// replace a file from elsewhere.
+// replace a file from elsewhere, or replace a file by a guess.
 func (m *Mirror) Write(dir string) error {
 	for _, f := range m.Files {
 		path := filepath.Join(dir, f.Path)
@@ -74,6 +76,10 @@ func (m *Mirror) Write(dir string) error {
 		if len(old) > 0 && !bytes.HasPrefix(old, []byte(header)) {
 			return fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
 				"merge the two", path)
+		}
+		if len(old) > 0 && string(old) != f.Content && m.silent != "" {
+			return fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
+				"online and upgraded, or use an empty directory", path, m.silent)
 		}
 	}
 	for _, f := range slices.Backward(m.Files) { // a file comes before those that it needs

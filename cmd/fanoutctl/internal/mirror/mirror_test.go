@@ -95,12 +95,14 @@ func TestWrite_KeepsOtherFiles(t *testing.T) {
 	}
 	dir := t.TempDir()
 	file := filepath.Join(dir, "etc/rancher/k3s/registries.yaml")
-	if err := errors.Join(m.Write(dir), m.Write(dir), os.WriteFile(file, []byte("mine"), 0o600)); err != nil {
+	if err := errors.Join(m.Write(dir), m.Write(dir)); err != nil {
 		t.Fatal(err)
 	}
-	err = m.Write(dir)
-	if text, _ := os.ReadFile(file); err == nil || string(text) != "mine" {
-		t.Errorf("the file has %q (%v)", text, err)
+	for old, want := range map[string]string{"mine": "not overwritten", header + "earlier": "sz-off can't be asked"} {
+		err = errors.Join(os.WriteFile(file, []byte(old), 0o600), m.Write(dir))
+		if text, _ := os.ReadFile(file); err == nil || !strings.Contains(err.Error(), want) || string(text) != old {
+			t.Errorf("the file has %q (%v)", text, err)
+		}
 	}
 }
 

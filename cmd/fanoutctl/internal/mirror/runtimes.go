@@ -98,10 +98,13 @@ func (m *Mirror) hostsFiles(dir string) {
 		if s.authority != "" {
 			keys += fmt.Sprintf("ca = %q\n", authorityFile)
 		}
-		if i == 0 {
-			text = fmt.Sprintf("server = %q\n%s", address, keys)
+		last := i == len(m.Sources)-1
+		if last {
+			text = fmt.Sprintf("server = %q\n%s", address, keys) + text
 		}
-		text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
+		if !last || i == 0 {
+			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
+		}
 	}
 	for _, name := range m.Names {
 		m.add(path.Join(dir, name, "hosts.toml"), text)

@@ -138,6 +138,7 @@ func (m *Mirror) addSite(member *adminv1.TreeMember, address string, o Options) 
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", s.Site, s.URL)
 	}
 	if member.GetRegistry() == "" {
+		m.silent = s.Site
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", s.Site)
 	}
 	if u.Scheme == "https" {
@@ -151,6 +152,7 @@ func (m *Mirror) addSite(member *adminv1.TreeMember, address string, o Options) 
 func (m *Mirror) authorityOf(s Source, o Options) (text string, err error) {
 	certs, err := o.Authority(s.Site)
 	if err != nil {
+		m.silent = s.Site
 		m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
 			"command again later: %v", s.Site, err)
 		if !s.embedded {
