@@ -54,6 +54,8 @@ func Clients(cfg *config.Config) string {
 		return "only this machine can pull, from " + r.Listen + "; for clusters, see --registry-host in docs/clusters.md"
 	case urls != "" && r.Auth.Enabled() && !r.Auth.AnonymousPull:
 		return "clients with a login can pull from " + urls
+	case urls != "" && r.Auth.Enabled() && r.Auth.Htpasswd == "":
+		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
 	case urls != "":
 		return "anybody on this network can pull from " + urls
 	}

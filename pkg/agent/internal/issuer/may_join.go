@@ -59,6 +59,9 @@ func (i *Issuer) checkHosts(t *catalogv1.JoinToken) (err error) {
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
 		checkURLs(m.GetSite(), m.GetRegistryUrls())
+		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
+			checkURLs(m.GetSite(), []string{address})
+		}
 	}
 	for g := range snap.Groups() {
 		for _, s := range g.GetSites() {
