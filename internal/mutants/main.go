@@ -132,8 +132,8 @@ var mutants = []mutant{
 	{
 		guarantee: "publish succeeds only with enough copies: don't wait for them",
 		file:      "pkg/agent/internal/admin/publish.go",
-		old:       "p.Done = p.GetCopies() >= p.GetCopiesWanted() &&",
-		broken:    "p.Done = p.GetRevision() > 0 &&",
+		old:       "p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()",
+		broken:    "p.Done = ended && p.GetRevision() > 0",
 		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
 	},
 }
