@@ -161,7 +161,7 @@ func (s *site) rejects(tag string) {
 		Status: http.StatusBadRequest, Code: "MANIFEST_INVALID", Message: "manifest invalid: unknown media type"})
 }
 
-// A push does not wait for a signature that the site never had.
+// A push does not wait for a signature that the site never had. But it does not count as delivered without it.
 func TestSignatures_NeverDelivered(t *testing.T) {
 	outside(t, func(t *testing.T) {
 		hq, gd, _ := withPullRules(t)
@@ -171,7 +171,8 @@ func TestSignatures_NeverDelivered(t *testing.T) {
 		hq.quiet(liveRef, hq.push(liveRef, img))
 		hq.push("prod/web:"+tag, image(100, 2))
 		hq.where("prod/web:"+tag, "gd-a", inState("failed"))
-		hq.quiet("prod/web:other", hq.push("prod/web:other", img))
+		gd.shows("prod/web:other", hq.push("prod/web:other", img))
+		hq.where("prod/web:other", "gd-a", inState("failed", "its signature "+tag))
 	})
 }
 
