@@ -71,10 +71,11 @@ soak: ## a randomised fault run of SEED (default: any) and DURATION=5m, then the
 linear: ## clients at all members of headquarters while its roots are killed, for SEED (default: any) and DURATION=5m, then the history checker
 	$(GO) test -run '^TestLinear$$' -count 1 -timeout 120m -v -artifacts ./integration -linear.seed=$(SEED) -linear.duration=$(DURATION)
 
+RUNS ?= 1
 .PHONY: sim
 sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
-	$(GO) test -run '^TestSim$$' -count 1 -timeout 0 -v -artifacts ./internal/sim -sim.seed=$(SEED) -sim.duration=$(DURATION) $(SIMFLAGS)
+	$(GO) run ./internal/sim/seeds -seed=$(SEED) -runs=$(RUNS) -- -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
 SCENARIOS ?= steady burst release backlog failover rest people

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -53,12 +54,23 @@ type sim struct {
 	log   bytes.Buffer // the story and the logs of all agents
 }
 
-func newSim(t *testing.T, seed uint64) *sim {
+// tempDir returns the directory of a run. Paths get into maps, messages and the log, so a run that is to repeat gets
+// the same path each time.
+func tempDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "sim") // the path of t.TempDir can be too long for a socket
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	const same = "/proc/self/cwd"
+	if _, err := os.Stat(same); err != nil || *logFile == "" {
+		return dir
+	}
+	t.Chdir(dir)
+	return same
+}
+
+func newSim(t *testing.T, seed uint64, dir string) *sim {
 	s := &sim{
 		t: t, began: time.Now(), world: world.New(t, seed), dir: dir, quiet: make(chan struct{}, 1),
 		refs: map[string]*ref{}, images: map[string]*image{}, locks: map[string]bool{},
@@ -119,7 +131,7 @@ func (s *sim) must(err error) {
 
 // report prints the schedule and the story of a run that has failed, and keeps its log.
 func (s *sim) report(t *testing.T, repeat string) {
-	if !s.t.Failed() && !*verbose {
+	if !s.t.Failed() && !*verbose && *logFile == "" {
 		return
 	}
 	var b strings.Builder
@@ -131,7 +143,7 @@ func (s *sim) report(t *testing.T, repeat string) {
 	for i, a := range s.schedule {
 		fmt.Fprintf(&b, "  #%d at %s: %s\n", i, a.at, a.what)
 	}
-	file := filepath.Join(t.ArtifactDir(), "agents.log")
+	file := cmp.Or(*logFile, filepath.Join(t.ArtifactDir(), "agents.log"))
 	if err := os.WriteFile(file, s.log.Bytes(), 0o600); err != nil {
 		s.t.Error(err)
 	}

@@ -8,11 +8,10 @@ import (
 	"os"
 	"runtime/debug"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/cryptotest"
 	"testing/synctest"
 	"time"
 
@@ -21,7 +20,8 @@ import (
 )
 
 var (
-	seeds    = flag.String("sim.seed", "1", "seeds to run, such as 7, 1-100 or 3,5")
+	onlySeed = flag.Uint64("sim.seed", 1, "seed of TestSim")
+	logFile  = flag.String("sim.log", "", "file for the log of TestSim, which then has the process for itself")
 	length   = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
 	patience = flag.Duration("sim.patience", 20*time.Minute, "virtual time that anything may take; faults end within minutes")
 	stall    = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
@@ -59,38 +59,34 @@ type action struct {
 
 func TestMain(m *testing.M) { os.Exit(ramdisk.Tests{M: m}.Run()) }
 
-// TestSim runs the seeds of the flag -sim.seed.
+// TestSim runs the seed of the flag -sim.seed.
 func TestSim(t *testing.T) {
-	list, err := parseSeeds(*seeds)
-	if err != nil {
-		t.Fatal(err)
-	}
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400) // a run needs little memory
 	}
-	for _, seed := range list {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			repeat := fmt.Sprintf("make sim SEED=%d DURATION=%s", seed, *length)
-			simulate(t, seed, repeat, func(s *sim) {
-				s.drawTree(rand.New(rand.NewPCG(seed, 1)))
-				schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
-				s.start()
-				s.watch()
-				s.play(schedule)
-				s.converge()
-				s.checkQuietLinks()
-				s.locked(func() { t.Logf("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
-			})
-		})
+	seed := *onlySeed
+	if *logFile == "" {
+		t.Parallel()
+	} else {
+		cryptotest.SetGlobalRandom(t, seed)
 	}
+	simulate(t, seed, fmt.Sprintf("make sim SEED=%d DURATION=%s", seed, *length), func(s *sim) {
+		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
+		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+		s.start()
+		s.watch()
+		s.play(schedule)
+		s.converge()
+		s.checkQuietLinks()
+		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
+	})
 }
 
 // simulate calls f with an empty tree in virtual time. If the run fails, it prints what is needed to repeat it.
 func simulate(t *testing.T, seed uint64, repeat string, f func(*sim)) {
-	outer, alive := t, watchdog(t, repeat)
+	outer, alive, dir := t, watchdog(t, repeat), tempDir(t)
 	synctest.Test(t, func(t *testing.T) {
-		s := newSim(t, seed)
+		s := newSim(t, seed, dir)
 		defer s.report(outer, repeat)
 		defer s.stop()
 		s.background.Go(func() {
@@ -195,24 +191,6 @@ func (s *sim) play(schedule []action) {
 			s.say("#%d has ended", i)
 		})
 	}
-}
-
-func parseSeeds(text string) (list []uint64, err error) {
-	for part := range strings.SplitSeq(text, ",") {
-		from, to, isRange := strings.Cut(part, "-")
-		if !isRange {
-			to = from
-		}
-		first, err1 := strconv.ParseUint(from, 10, 63)
-		last, err2 := strconv.ParseUint(to, 10, 63)
-		if err1 != nil || err2 != nil || last < first || last-first > 100_000 {
-			return nil, fmt.Errorf("%q is not a seed or a range of at most 100,000 seeds, such as 7 or 1-100", part)
-		}
-		for seed := first; seed <= last; seed++ {
-			list = append(list, seed)
-		}
-	}
-	return list, nil
 }
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/collectors"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -271,6 +272,9 @@ func (t *site) boot() {
 		conn.Close()
 		s.fail("%s does not start: %v", t.name, err)
 	}
+	// The metrics of the real process would give each run pages of another length.
+	a.Metrics.Unregister(collectors.NewGoCollector())
+	a.Metrics.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	p.began = time.Now()
 	ctx, stop := context.WithCancel(s.ctx)
 	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop

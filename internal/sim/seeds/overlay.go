@@ -1,0 +1,82 @@
+package main
+
+import (
+	_ "embed"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+var (
+	//go:embed turns.go.txt
+	turns string
+	//go:embed pointers.go.txt
+	pointers string
+)
+
+const mapsDir = "internal/runtime/maps/"
+
+// Each edit replaces text that occurs once in a file of Go's standard library. $0 stands for that text.
+var edits = []struct{ file, find, with string }{
+	// One seeded generator serves select, timers, maps and math/rand.
+	{"runtime/rand.go", "globalRand.state.Init(*seed)", "*seed = [32]byte{1}; $0"},
+	{"runtime/rand.go", "func rand() uint64 {", "$0 if simDraws() { return simDraw(&sim.values) };"},
+	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = bootstrapRand()"}, // a new thread draws nothing
+	{"runtime/select.go", "j := cheaprandn(uint32(norder + 1))", "$0; if simDraws() { j = simChoice(uint32(norder + 1)) }"},
+	{"runtime/time.go", "t.rand = cheaprand()", "$0; if sim.on { t.rand = uint32(simDraw(&sim.choices)) }"},
+	// Mutexes, pools, caches and the times of files depend neither on real time nor on the garbage collector.
+	{"runtime/sema.go", "func internal_sync_nanotime() int64 {", "$0 if sim.on { return 1 };"},
+	{"runtime/mgc.go", "if poolcleanup != nil {", "if poolcleanup != nil && !sim.on {"},
+	{"crypto/tls/cache.go", "(*x509.Certificate, error) {", "$0 if true { return x509.ParseCertificate(der) };"},
+	{"os/types_unix.go", "ModTime() time.Time {", "$0 if fs.modTime.Unix() > 1.5e9 { return time.Unix(1.5e9, 0) };"},
+	// Goroutines take turns.
+	{"runtime/synctest.go", "const synctestBaseTime =", "simStart(); $0"},
+	{"runtime/synctest.go", "totalDelta := 0", "simStatus(gp, oldval, newval); $0"},
+	{"runtime/proc.go", "if pp.schedtick%61 == 0 && !sched.runq.empty() {",
+		"if gp := simNext(pp); gp != nil { return gp, false, false }; $0"},
+	{"runtime/proc.go", "func handoffp(pp *p) {", "$0 if sim.n > 0 { startm(pp, false, false); return };"},
+	// Maps do not hash addresses.
+	{mapsDir + "map.go", "PutSlot(typ *abi.MapType, key unsafe.Pointer) unsafe.Pointer {", "$0 simNumber(typ, key);"},
+	{mapsDir + "runtime.go", "runtime_mapassign(typ *abi.MapType, m *Map, key unsafe.Pointer) unsafe.Pointer {",
+		"$0 simNumber(typ, key);"},
+	{mapsDir + "runtime_fast64.go", "fast64ptr(typ *abi.MapType, m *Map, key unsafe.Pointer) unsafe.Pointer {",
+		"$0 simNumber(typ, abi.NoEscape(unsafe.Pointer(&key)));"},
+	{mapsDir + "table.go", "package maps", "$0"}, // only for its calls of typ.Hasher
+}
+
+// writeOverlay writes edited copies of files of an installed Go to a directory, and returns the argument of -overlay.
+func writeOverlay(goroot, dir string) (string, error) {
+	files := map[string]string{"runtime/turns.go": turns, mapsDir + "pointers.go": pointers}
+	for _, e := range edits {
+		text, read := files[e.file]
+		if !read {
+			content, err := os.ReadFile(filepath.Join(goroot, "src", e.file))
+			if err != nil {
+				return "", err
+			}
+			if text = string(content); strings.HasPrefix(e.file, mapsDir) {
+				text = strings.ReplaceAll(text, "typ.Hasher(", "simHash(typ, ")
+			}
+		}
+		if n := strings.Count(text, e.find); n != 1 {
+			return "", fmt.Errorf("%s has %q %d times, not once", e.file, e.find, n)
+		}
+		files[e.file] = strings.Replace(text, e.find, strings.ReplaceAll(e.with, "$0", e.find), 1)
+	}
+	replace := map[string]string{}
+	for name, text := range files {
+		path := filepath.Join(dir, strings.ReplaceAll(name, "/", "_"))
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			return "", err
+		}
+		replace[filepath.Join(goroot, "src", name)] = path
+	}
+	text, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		return "", err
+	}
+	overlay := filepath.Join(dir, "overlay.json")
+	return overlay, os.WriteFile(overlay, text, 0o600)
+}
