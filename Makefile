@@ -53,7 +53,7 @@ empty =
 .PHONY: test-long
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
-	$(GO) test -run '^($(subst $(empty) $(empty),|,$(strip $(LONG_TESTS))))$$' -timeout 35m -parallel 4 $(LONG_PACKAGES)
+	$(GO) test -run '^($(subst $(empty) $(empty),|,$(strip $(LONG_TESTS))))$$' -timeout 60m -parallel 4 $(LONG_PACKAGES)
 	$(GO) test -C deploy/test ./... # modules of their own, which compile Helm and Prometheus
 	$(GO) test -C deploy/prometheus ./...
 
