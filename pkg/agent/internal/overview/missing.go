@@ -15,10 +15,13 @@ import (
 // Outside the subscription, the text does not depend on whether the tag exists.
 func (o *Overview) WhyMissing(names *naming.Names, name, tag string) string {
 	repo, ok := names.CatalogName(name)
-	if !ok || !o.Node.Replayed() {
+	if !o.Node.Replayed() {
 		return ""
 	}
 	snap, ref, site := o.Node.Catalog(), catalog.Ref{Repository: repo, Tag: tag}, "fanout site "+o.Config.Site
+	if !ok { // the rules of registry.names can't be read backwards
+		return site + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
+	}
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
 		return site + " is not subscribed to a repository of this name"
 	}
