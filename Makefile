@@ -75,7 +75,7 @@ RUNS ?= 1
 .PHONY: sim
 sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
-	$(GO) run ./internal/sim/seeds -seed=$(SEED) -runs=$(RUNS) -- -sim.duration=$(DURATION) $(SIMFLAGS)
+	$(GO) run ./internal/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
 SCENARIOS ?= steady burst release backlog failover rest people

@@ -1,5 +1,5 @@
 // Command seeds runs seeds of the simulation, each in a process of its own, so that a seed repeats its run. It is
-// "make sim". Further arguments go to the test.
+// "make sim". Its arguments are the seeds, how often each one runs, and flags for the test.
 package main
 
 import (
@@ -8,7 +8,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -26,27 +25,25 @@ import (
 // artifacts has the logs of the runs that failed.
 const artifacts = "_artifacts"
 
-var (
-	seeds = flag.String("seed", "1", "seeds to run, such as 7, 1-100 or 3,5")
-	runs  = flag.Int("runs", 1, "how often each seed runs; all its logs must be equal")
-)
-
 func main() {
-	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx); err != nil {
+	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "sim:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context) error {
-	list, err := parseSeeds(*seeds)
+func run(ctx context.Context, args []string) error {
+	if len(args) < 2 {
+		return errors.New("usage: seeds SEEDS RUNS [FLAG...]")
+	}
+	list, err := parseSeeds(args[0])
 	if err != nil {
 		return err
 	}
-	if *runs < 1 {
+	runs, err := strconv.Atoi(args[1])
+	if err != nil || runs < 1 {
 		return errors.New("RUNS must be at least 1")
 	}
 	dir, err := os.MkdirTemp("", "fanout-sim-")
@@ -65,7 +62,7 @@ func run(ctx context.Context) error {
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for _, seed := range list {
 		g.Go(func() error {
-			if err := p.runSeed(ctx, seed); err != nil && ctx.Err() == nil {
+			if err := p.runSeed(ctx, seed, runs, args[2:]); err != nil && ctx.Err() == nil {
 				failed.Add(1)
 				fmt.Printf("FAIL  seed %d: %v\n", seed, err)
 			}
@@ -107,24 +104,24 @@ func build(ctx context.Context, dir string) (program, error) {
 }
 
 // runSeed runs a seed, and compares the logs of its runs. It keeps them if something is wrong, or with -sim.verbose.
-func (p program) runSeed(ctx context.Context, seed uint64) error {
+func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []string) error {
 	var first []byte
 	var files []string
-	for n := range *runs {
+	for n := range runs {
 		file, err := filepath.Abs(filepath.Join(artifacts, fmt.Sprintf("seed-%d-run-%d.log", seed, n+1)))
 		if err != nil {
 			return err
 		}
 		_ = os.Remove(file) // a run that crashes writes none
 		cmd := exec.CommandContext(ctx, p.path, append([]string{"-test.run=^TestSim$", "-test.v",
-			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file}, flag.Args()...)...)
+			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file}, flags...)...)
 		cmd.Env = append(os.Environ(), "GOMAXPROCS=1", fmt.Sprint("SIM_SEED=", seed))
 		out, failure := cmd.CombinedOutput()
 		log, err := os.ReadFile(file)
 		if err = cmp.Or(failure, err); err != nil {
 			return fmt.Errorf("%w, hash %.6x\n%s", err, sha256.Sum256(log), out)
 		}
-		if slices.Contains(flag.Args(), "-sim.verbose") {
+		if slices.Contains(flags, "-sim.verbose") {
 			fmt.Printf("%s", out)
 		} else {
 			files = append(files, file)
