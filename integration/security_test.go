@@ -3,6 +3,7 @@ package integration
 import (
 	"encoding/json"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -181,7 +182,8 @@ func siteSpeaksForAnother(t *testing.T, h *hostile) {
 		stream, err := treev1.NewTreeServiceClient(dialAs(t, h.sites["hq-a"].fabric, certificate(t, dir))).Attach(t.Context())
 		if err == nil {
 			hello := &treev1.Hello{Group: "hq/gd", Site: "gd-a", Demand: &catalogv1.Scope{}}
-			if err = stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err == nil {
+			err = stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}})
+			if err == nil || errors.Is(err, io.EOF) { // if the agent has already refused the call, Recv has the reason
 				_, err = stream.Recv()
 			}
 		}
