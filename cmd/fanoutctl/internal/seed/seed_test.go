@@ -443,7 +443,11 @@ func TestGroupOfDisk(t *testing.T) {
 		}
 	}
 	a.has = nil
-	for to, after := range map[string][]string{t.TempDir(): {dir}, dir: nil} {
+	for _, after := range [][]string{{dir}, nil} { // in this order, since the second export labels dir
+		to := dir
+		if after != nil {
+			to = t.TempDir()
+		}
 		doc, err := a.job(to).Export(t.Context(), "hq/hn", after)
 		if text := doc.Text(view.Style{}); err != nil || !strings.Contains(text, "hq/gd/sz") {
 			t.Errorf("an export after %q says %q, %v", after, text, err)
