@@ -93,13 +93,14 @@ func build(ctx context.Context, dir string) (program, error) {
 	}
 	overlay, err := writeOverlay(goroot, dir)
 	if err == nil {
-		_, err = output(ctx, "go", "build", "-overlay="+overlay, "os")
+		_, err = output(ctx, "go", "build", "-trimpath", "-overlay="+overlay, "os")
 	}
 	if p.repeats = err == nil; !p.repeats {
 		overlay = ""
 		fmt.Printf("A seed does not repeat its run, because the overlay does not fit this Go: %v\n", err)
 	}
-	_, err = output(ctx, "go", "test", "-c", "-vet=off", "-overlay="+overlay, "-o", p.path, "./internal/sim")
+	// Protobuf varies its messages with a hash of the program, so that must not depend on the directory.
+	_, err = output(ctx, "go", "test", "-c", "-trimpath", "-vet=off", "-overlay="+overlay, "-o", p.path, "./internal/sim")
 	return p, errors.Join(err, os.MkdirAll(artifacts, 0o755))
 }
 

@@ -26,6 +26,10 @@ var edits = []struct{ file, find, with string }{
 	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = bootstrapRand()"}, // a new thread draws nothing
 	{"runtime/select.go", "j := cheaprandn(uint32(norder + 1))", "$0; if simDraws() { j = simChoice(uint32(norder + 1)) }"},
 	{"runtime/time.go", "t.rand = cheaprand()", "$0; if sim.on { t.rand = uint32(simDraw(&sim.choices)) }"},
+	// A select starts its timers in the order of its channels, which must not be that of their addresses.
+	{"runtime/chan.go", "\n\tlock mutex", "$0; number uintptr"},
+	{"runtime/chan.go", "c.elemtype = elem", "$0; c.number = atomic.Xadduintptr(&sim.channels, 1)"},
+	{"runtime/select.go", "return uintptr(unsafe.Pointer(c))", "return c.number"},
 	// Mutexes, pools, caches and the times of files depend neither on real time nor on the garbage collector.
 	{"runtime/sema.go", "func internal_sync_nanotime() int64 {", "$0 if sim.on { return 1 };"},
 	{"runtime/mgc.go", "if poolcleanup != nil {", "if poolcleanup != nil && !sim.on {"},
