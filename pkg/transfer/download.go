@@ -202,17 +202,24 @@ func (d *download) connect(n int) transferv1.TransferServiceClient {
 	if err != nil {
 		return d.client
 	}
-	stream, err := client.Fetch(d.wanted, &transferv1.FetchRequest{
-		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(), Digest: d.fl.digest, Size: d.fl.size, Offset: d.fl.size,
-		Delta: d.req.Delta.Message(),
-	})
-	if err == nil {
-		_, err = stream.Recv()
-	}
-	if !errors.Is(err, io.EOF) {
+	if _, err := d.askEmpty(d.wanted, client, 0); !errors.Is(err, io.EOF) {
 		return d.client
 	}
 	return client
+}
+
+// askEmpty requests the empty range at the end of the blob, and returns the first answer.
+func (d *download) askEmpty(
+	ctx context.Context, client transferv1.TransferServiceClient, id uint64,
+) (*transferv1.FetchResponse, error) {
+	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
+		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(), Digest: d.fl.digest, Size: d.fl.size, Offset: d.fl.size,
+		Delta: d.req.Delta.Message(), Id: id,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return stream.Recv()
 }
 
 // segment returns segmentSize, or less if the window could not hold several segments of that size.
@@ -229,6 +236,7 @@ type request struct {
 	expected
 	client transferv1.TransferServiceClient
 	turn   *turn
+	id     uint64
 }
 
 // fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
@@ -262,7 +270,7 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 	if d.enough != nil && d.enough() {
 		return errEnough
 	}
-	r.end = r.pos + r.turn.size
+	r.end, r.id = r.pos+r.turn.size, d.fl.f.requests.Add(1)
 	// What is under way crosses the link even if nobody wants it now. So it is kept for the next flight.
 	defer context.AfterFunc(ctx, func() {
 		if w.paced && context.Cause(ctx) == ErrReleased {
@@ -274,6 +282,7 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 	defer context.AfterFunc(d.fl.f.ctx, func() { cancel(ErrClosed) })()
 	err = d.ask(asking, r)
 	if errors.Is(context.Cause(asking), errRecalled) && !errors.As(err, new(*localError)) {
+		go d.countRecalled(*r)
 		return nil
 	}
 	return err
@@ -290,7 +299,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
 		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
 		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
-		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, Delta: d.req.Delta.Message(),
+		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, Delta: d.req.Delta.Message(), Id: r.id,
 	})
 	if err != nil {
 		return wireError(ctx, err)

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -90,6 +91,8 @@ type FetcherConfig struct {
 
 // Fetcher brings blobs from other sites into the spool. Fetch blocks until Run is called.
 type Fetcher struct {
+	requests atomic.Uint64 // the last ID of a request
+
 	cfg     FetcherConfig
 	log     *slog.Logger
 	metrics *fetchMetrics

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -120,6 +121,7 @@ func (f *fabric) dial(_ context.Context, addr string) (transferv1.TransferServic
 
 // site is the content side of an agent.
 type site struct {
+	metrics *prometheus.Registry
 	name    string
 	dir     string
 	spool   *store.Spool
@@ -143,11 +145,11 @@ func newSite(f *fabric, group, name string, sources []transfer.Source, opts ...s
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { st.Close() })
-	s := &site{name: name, dir: dir, spool: st.Spool()}
+	s := &site{name: name, dir: dir, spool: st.Spool(), metrics: prometheus.NewRegistry()}
 	s.sources.Store(&sources)
 	self := &transferv1.Caller{Group: group, Site: name}
 	fc := transfer.FetcherConfig{
-		Spool: s.spool, Self: self, Dial: f.dial,
+		Spool: s.spool, Self: self, Dial: f.dial, Registerer: s.metrics,
 		Sources: func(context.Context, transfer.Request) ([]transfer.Source, error) {
 			return *s.sources.Load(), nil
 		},
@@ -432,4 +434,17 @@ func (s *tampered) Send(m *transferv1.FetchResponse) error { return s.send(m) }
 func readAll(r io.Reader, buf []byte) error {
 	_, err := io.ReadFull(r, buf)
 	return err
+}
+
+// metric returns a counter of the site's fetcher that has one label.
+func (s *site) metric(name, label string) float64 {
+	families, _ := s.metrics.Gather()
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			if f.GetName() == name && m.GetLabel()[0].GetValue() == label {
+				return m.GetCounter().GetValue()
+			}
+		}
+	}
+	return 0
 }

@@ -11,6 +11,7 @@ const (
 	resentMismatch = "mismatch" // content that did not match its digest
 	resentEvicted  = "evicted"  // fetched before, but evicted from the spool since
 	resentPassed   = "passed"   // came through a window before, which keeps nothing
+	resentRecalled = "recalled" // under way when a request was recalled
 	resentDelta    = "delta"    // a delta that did not give its target
 
 	linkBlob      = "blob"

@@ -283,6 +283,29 @@ func TestRecall_NotWhileContentFlows(t *testing.T) {
 	}
 }
 
+// A priority rises just after the source has begun to send. The bytes under way are lost, and the site counts them.
+func TestRecall_CountsWhatWasUnderWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 10 << 10
+		c := newChain(t, kbit(20_000))
+		c.links["gd-a"].delay = time.Second
+		c.gd.fetcher.SetBudget(transfer.Budget{Limited: true})
+		b := c.fill(1, size, c.sz)[0]
+		time.Sleep(15 * time.Second)
+		c.gd.fetcher.SetBudget(transfer.Budget{})
+		time.Sleep(time.Second / 2)
+		c.Store(b.digest, transfer.Rank{Priority: transferv1.Priority_PRIORITY_URGENT})
+		c.timeOf(c.sz, b)
+		time.Sleep(5 * time.Second)
+		counted, l := c.sz.metric("fanout_transfer_resent_bytes_total", "recalled"), c.links["gd-a"]
+		l.change(func() {
+			if twice := float64(l.bytes - size); counted == 0 || twice < counted || twice > counted+1000 {
+				t.Errorf("%.0f bytes are counted, and the link carried %.0f beyond the blob", counted, twice)
+			}
+		})
+	})
+}
+
 // Children get equal shares of their parent's budget, however many streams they have.
 func TestBudget_ChildrenShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -132,6 +132,7 @@ func (p *sender) send(buf *[]byte, off int64, from string) error {
 	if err := p.sendMsg(m); err != nil {
 		return err
 	}
+	p.s.answered.Add(idOf(p.req), off+int64(n))
 	p.s.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }

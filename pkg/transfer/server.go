@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
@@ -103,6 +104,8 @@ type Server struct {
 	metrics *serveMetrics
 	link    scheduler
 	sending atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
+	// answered has the offset up to which recent requests were answered: see recalled.go.
+	answered *lru.Cache[requestID, int64]
 
 	mu       sync.Mutex
 	verified map[string]time.Time // when suspected content was last verified, by digest
@@ -132,9 +135,10 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
+	answered, _ := lru.New[requestID, int64](maxAnswered) // only a size below 1 is an error
 	return &Server{
 		cfg: cfg, log: cfg.Logger, metrics: m, link: scheduler{configured: limit{cfg.Upload}},
-		verified: make(map[string]time.Time),
+		verified: make(map[string]time.Time), answered: answered,
 	}, nil
 }
 
@@ -169,8 +173,9 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 		return err
 	}
 	if req.GetOffset() == end {
-		return nil
+		return s.sendAnswered(req, stream)
 	}
+	s.answered.Remove(idOf(req)) // the caller may have used the ID before a restart
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
 	p := &sender{

@@ -243,7 +243,10 @@ type FetchRequest struct {
 	// left is how many bytes of the whole image the caller lacks. 0: not known.
 	Left int64 `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
 	// delta is set if digest and size are those of a delta that OfferDelta has returned.
-	Delta         *Delta `protobuf:"bytes,12,opt,name=delta,proto3" json:"delta,omitempty"`
+	Delta *Delta `protobuf:"bytes,12,opt,name=delta,proto3" json:"delta,omitempty"`
+	// id tells this request from the caller's others. 0: it has none. A request for an empty range with the ID of a recent
+	// one asks how far the server has answered that. The response, if there is one, has only the offset after the last byte.
+	Id            uint64 `protobuf:"varint,13,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -360,6 +363,13 @@ func (x *FetchRequest) GetDelta() *Delta {
 		return x.Delta
 	}
 	return nil
+}
+
+func (x *FetchRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
 }
 
 // Delta names a delta between two blobs of one repository.
@@ -1241,7 +1251,7 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x04root\x18\x04 \x01(\tR\x04root\"2\n" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"\xb8\x03\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\"\xc8\x03\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -1255,7 +1265,8 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\bpriority\x18\n" +
 	" \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
 	"\x04left\x18\v \x01(\x03R\x04left\x12/\n" +
-	"\x05delta\x18\f \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\"r\n" +
+	"\x05delta\x18\f \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\x12\x0e\n" +
+	"\x02id\x18\r \x01(\x04R\x02id\"r\n" +
 	"\x05Delta\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\tR\x04base\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1f\n" +
