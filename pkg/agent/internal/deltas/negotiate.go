@@ -13,11 +13,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// negotiate sets the base and the offer. The offer is that of a delta that is made, unless it does not pay.
-func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob) (err error) {
+// negotiate sets the base and the offer. The offer is that of a delta that is made, unless it does not pay. The layer
+// has waited some time for the bases.
+func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited time.Duration) (err error) {
 	began := time.Now()
+	// On a busy link each answer waits behind content. A delta that is offered after the layer could have come gains no time.
+	own, others := a.Left()
+	after := func(d time.Duration) time.Time { return began.Add(min(d, a.onLink(own+others)-waited)) }
 	for _, base := range bases {
-		offer, err := a.askInTime(ctx, base, false, began.Add(a.slack()))
+		offer, err := a.askInTime(ctx, base, false, after(a.slack()))
 		if err != nil {
 			return err
 		}
@@ -30,7 +34,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob) (err e
 	}
 	due := time.Now() // an estimate knows only the start of the layer, so the delta is made even if it promises nothing
 	if a.offer != nil && a.pays(a.offer.GetSize()) {
-		due = due.Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
+		due = after(time.Since(began) + seconds(a.offer.GetWaitSeconds()) + a.slack())
 	}
 	for err == nil && a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
 		a.offer, err = a.askInTime(ctx, a.base, true, due)

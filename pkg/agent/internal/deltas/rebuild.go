@@ -55,7 +55,9 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 
 // run returns a result, or the error of the source.
 func (a *attempt) run(ctx context.Context) (result string, err error) {
+	began := time.Now()
 	bases := a.bases(ctx, a.Request)
+	waited := time.Since(began)
 	if len(bases) == 0 {
 		return resultNoBase, nil
 	}
@@ -67,7 +69,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 			return resultNoGain, nil
 		}
 	}
-	if err := a.negotiate(ctx, bases); err != nil {
+	if err := a.negotiate(ctx, bases, waited); err != nil {
 		return "", err
 	}
 	switch own, _ := a.Left(); {
