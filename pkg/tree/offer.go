@@ -81,3 +81,13 @@ func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 	demand, _ := n.demandOf(snap)
 	return snap.Received(demand)
 }
+
+// ExpectsMore reports whether a result of Received lacks repositories that headquarters grants to this group. The others
+// never come.
+func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
+	if received == nil {
+		return false
+	}
+	granted := catalog.Union(n.Catalog().Cut(n.cfg.Group, n.demand()))
+	return !proto.Equal(received, granted) && !catalog.Covers(received, granted)
+}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -51,6 +52,7 @@ const (
 // Node is this site's member of its group. *member.Member implements it.
 type Node interface {
 	Catalog() *catalog.Snapshot
+	ExpectsMore(received *catalogv1.Scope) bool
 	Roster() tree.Roster
 	Replayed() bool
 	Removed() bool
@@ -146,7 +148,7 @@ func (r *Health) Run(ctx context.Context) {
 		})
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate, health.Deferred = rate, deferred
-		if health.Received = received; received != nil && states.OfSite(health) == states.Synced {
+		if health.Received = received; states.OfSite(health) == states.Synced && r.Node.ExpectsMore(received) {
 			health.State, health.Reason = string(states.Behind), "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
 		}
