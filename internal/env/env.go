@@ -18,8 +18,8 @@ import (
 )
 
 // Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy, DiskFault and Clock may be nil. The methods of a nil Env use the real
-// surroundings.
+// once the Env is in use. Only Proxy, DiskFault, Clock and WrapRegistry may be nil. The methods of a nil Env use the
+// real surroundings.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -38,6 +38,18 @@ type Env struct {
 	Rand *rand.Rand
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
 	NoSync bool
+	// Shrink divides the bounds that only a large catalog reaches, so that a small one runs the same code. See Bound.
+	Shrink int
+	// WrapRegistry is put in front of the embedded registry, also for the agent's own requests.
+	WrapRegistry func(http.Handler) http.Handler
+}
+
+// Bound returns a bound of production, divided by Env.Shrink.
+func Bound[T ~int | ~int64](e *Env, bound T) T {
+	if e == nil || e.Shrink == 0 {
+		return bound
+	}
+	return max(1, bound/T(e.Shrink))
 }
 
 // Real returns the surroundings of this process.

@@ -175,7 +175,7 @@ func (a *Agent) buildKeeper() {
 	}
 	a.follower = &keeper.Follower{
 		Config: a.Config, Node: a.Node, Desired: a.desired, Refs: a.refs, Names: a.Names, Queue: a.Queue,
-		Store: a.Store, Checks: a.Checks,
+		Store: a.Store, Checks: a.Checks, Env: a.env,
 		SweptBefore: a.history.SweptBefore, Stale: a.history.Stale, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.sweeper = sweep.New(sweep.Deps{

@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
@@ -53,6 +54,7 @@ func (a *Agent) openState() (err error) {
 	if a.desired, err = desired.New(cfg, a.Node.Catalog); err != nil {
 		return err
 	}
+	a.desired.Few, a.Queue.Backlog = env.Bound(a.env, a.desired.Few), env.Bound(a.env, a.Queue.Backlog)
 	rules := naming.RenameRules(cfg.Registry.Names.List())
 	a.Store.Name = rules.Name
 	a.refs, err = refs.Open(refs.Deps{

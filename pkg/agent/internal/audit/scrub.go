@@ -37,7 +37,7 @@ type ScrubState struct {
 
 // scrubber checks every digest of the catalog in turn, pass after pass.
 //
-// It goes in the order of digests. These are evenly distributed, so the digest alone says when it is due, and
+// It goes in the order of their positions. These are evenly distributed, so a position says when it is due, and
 // nothing must be counted to spread the checks over the interval. A pass that was interrupted, or is late,
 // spreads the rest over the remaining time.
 type scrubber struct {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -49,19 +48,6 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 		save: func(st ScrubState) error { return x.Store.WriteValue(ScrubKey, st) },
 	}
 	s.run(ctx)
-}
-
-// ScrubList yields the digests between two others that lie under live records and held content.
-func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
-	snap := x.Desired.Catalog()
-	if snap.Len() > scrubByRepository*x.Desired.Few {
-		return x.listByRepository(ctx, snap, after, before)
-	}
-	return listSorted(ctx, x.Config.DataDir, x.Logger, after, before, func(ctx context.Context, w *window) {
-		for repo := range snap.Repositories("**") {
-			x.addContent(ctx, w, repo)
-		}
-	})
 }
 
 // addContent adds all digests that lie under the live records and the held content of a repository to a window.

@@ -44,11 +44,13 @@ func (r *scrubbed) scrubber(t *testing.T, interval time.Duration) *scrubber {
 	return &scrubber{
 		interval: interval, log: slog.New(slog.DiscardHandler),
 		list: func(ctx context.Context, after, before string) iter.Seq[scrubItem] {
-			return listSorted(ctx, dir, slog.New(slog.DiscardHandler), after, before, func(_ context.Context, w *window) {
+			return listSorted(ctx, dir, slog.New(slog.DiscardHandler), after, func(_ context.Context, w *window) {
 				r.mu.Lock()
 				defer r.mu.Unlock()
-				for i := range r.digests {
-					w.add("sha256:"+r.digests[len(r.digests)-1-i], false, 1, "a")
+				for _, d := range slices.Backward(r.digests) {
+					if before == "" || d < before {
+						w.add("sha256:"+d, false, 1, "a")
+					}
 				}
 			})
 		},

@@ -17,16 +17,16 @@ import (
 	"github.com/fanout-io/fanout/internal/digests"
 )
 
-// listSorted yields the digests between two others that walk adds, in order. It walks once, and sorts in a temporary
+// listSorted yields the digests after a given one that walk adds, in order. It walks once, and sorts in a temporary
 // file in dir what does not fit into memory. If that fails, as on a full disk, it walks again for each window.
 func listSorted(
-	ctx context.Context, dir string, log *slog.Logger, after, before string, walk func(context.Context, *window),
+	ctx context.Context, dir string, log *slog.Logger, after string, walk func(context.Context, *window),
 ) iter.Seq[scrubItem] {
 	return func(yield func(scrubItem) bool) {
 		s := &spill{dir: dir}
 		defer s.close()
 		for at := after; ; s = nil {
-			w := &window{after: at, before: before, items: map[string]*scrubItem{}, spill: s}
+			w := &window{after: at, items: map[string]*scrubItem{}, spill: s}
 			if walk(ctx, w); ctx.Err() != nil {
 				return
 			}

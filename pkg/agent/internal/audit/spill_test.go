@@ -46,9 +46,9 @@ func TestListSorted(t *testing.T) {
 			if fault == "create" {
 				in = filepath.Join(dir, "missing")
 			}
-			got := slices.Collect(listSorted(t.Context(), in, slog.New(slog.DiscardHandler), all[0], all[len(all)-1], walk))
-			if len(got) != len(all)-2 || (walks == 1) != (fault == "none") {
-				t.Fatalf("%d of %d digests in %d walks", len(got), len(all)-2, walks)
+			got := slices.Collect(listSorted(t.Context(), in, slog.New(slog.DiscardHandler), all[0], walk))
+			if len(got) != len(all)-1 || (walks == 1) != (fault == "none") {
+				t.Fatalf("%d of %d digests in %d walks", len(got), len(all)-1, walks)
 			}
 			for i, it := range got {
 				if it.Digest != all[i+1] || it.Manifest != (i%2 == 1) || it.Size != int64(i+1) || i > 0 && len(it.Repos) != 1 {
@@ -77,7 +77,7 @@ func BenchmarkListSorted(b *testing.B) {
 			b.Run(fmt.Sprintf("%d/file=%t", n, dir == ""), func(b *testing.B) {
 				dir, walks := filepath.Join(b.TempDir(), dir), 0
 				for b.Loop() {
-					for range listSorted(b.Context(), dir, slog.New(slog.DiscardHandler), "", "", func(_ context.Context, w *window) {
+					for range listSorted(b.Context(), dir, slog.New(slog.DiscardHandler), "", func(_ context.Context, w *window) {
 						walks++
 						for _, d := range all {
 							w.add(d, false, 1, "a")

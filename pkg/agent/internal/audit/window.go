@@ -16,7 +16,7 @@ type scrubItem struct {
 	Manifest bool
 	Size     int64
 	Repos    []string
-	// Prefix is the part of its position before the digest: see scrub_large.go.
+	// Prefix is the part of its position before the digest: see scrub_order.go.
 	Prefix string `json:"-"`
 	// Holds are the repositories for which this manifest is held.
 	Holds []string `json:",omitempty"`
@@ -26,10 +26,10 @@ type scrubItem struct {
 
 // window collects digests, and moves them to a file if there are many. If it can't, it keeps the first ones.
 type window struct {
-	after, before string
-	items         map[string]*scrubItem
-	last          string // digests after it are not needed; empty: all are
-	spill         *spill // nil: there is none
+	after string
+	items map[string]*scrubItem
+	last  string // digests after it are not needed; empty: all are
+	spill *spill // nil: there is none
 }
 
 // add adds a digest of a repository.
@@ -64,7 +64,7 @@ func (w *window) item(digest string, manifest bool, size int64, repo string) (it
 		w.trim()
 	}
 	d := digests.Hex(digest)
-	if d <= w.after || w.before != "" && d >= w.before || w.last != "" && d > w.last {
+	if d <= w.after || w.last != "" && d > w.last {
 		return nil, false
 	}
 	if it = w.items[d]; it == nil {

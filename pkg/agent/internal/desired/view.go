@@ -24,7 +24,7 @@ type View struct {
 	Catalog func() *catalog.Snapshot
 	// Platforms are those of an index that this site subscribes to.
 	Platforms registry.PlatformSelector
-	// Few is the number of records or tags up to which all of them are checked after a start.
+	// Few is how many records, tags or holds are checked in one go, such as after a start.
 	Few int
 
 	config     *config.Config

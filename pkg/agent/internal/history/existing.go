@@ -62,8 +62,7 @@ func (h *History) CountExisting(ctx context.Context) {
 			case <-h.Refs.OldChanged:
 				again = true
 			case <-changed:
-				now := h.Desired.Catalog()
-				again = !proto.Equal(settings, now.Settings().GetPublish()) || snap.Len() <= h.Desired.Few && now.Len() > h.Desired.Few
+				again = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
 			}
 		}
 		if n.Settings != nil {
@@ -75,8 +74,7 @@ func (h *History) CountExisting(ctx context.Context) {
 	}
 }
 
-// countKey is the key in the store of the last count, until something changes. So a start with a large catalog need not
-// read all states.
+// countKey is the key in the store of the last count, until something changes. So a start need not read all states.
 const countKey = "existing"
 
 // count is the result of a count.
@@ -89,7 +87,7 @@ type count struct {
 // count counts the images from before the agent. The first count of a process may come from the store.
 func (h *History) count(snap *catalog.Snapshot, first bool) (n count, err error) {
 	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish()) // they came from a message
-	stores := h.Config.Headquarters() && snap.Len() > h.Desired.Few && len(settings) > 0
+	stores := h.Config.Headquarters() && len(settings) > 0
 	if stores && first && h.Store.ReadValue(countKey, &n) == nil && bytes.Equal(n.Settings, settings) {
 		return n, nil
 	}

@@ -27,8 +27,8 @@ const (
 	maxOpen = 10_000
 )
 
-// bookmark says that nothing was left to do for the records up to a revision, except for some refs. So a start with a
-// large catalog need not read the stored state of each. An old bookmark stays true.
+// bookmark says that nothing was left to do for the records up to a revision, except for some refs. So a start
+// need not read the stored state of each. An old bookmark stays true.
 type bookmark struct {
 	Epoch    string
 	Revision uint64
@@ -44,10 +44,9 @@ func (f *Follower) terms(snap *catalog.Snapshot) []byte {
 		f.Config.Registry.Names)
 }
 
-// usesBookmark reports whether a bookmark is worth having. In shadow mode nothing is stored of the tags.
+// usesBookmark reports whether a bookmark can be true. In shadow mode nothing is stored of the tags.
 func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
-	return snap.Len() > f.Desired.Few && desired.IsComplete(snap) && f.Config.Registry.Type != "none" &&
-		f.Config.Mode != config.ModeShadow
+	return desired.IsComplete(snap) && f.Config.Registry.Type != "none" && f.Config.Mode != config.ModeShadow
 }
 
 // resume queues what the stored bookmark leaves to do, and returns the revision after which all records must be read.

@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/events"
@@ -35,6 +36,7 @@ type Tree interface {
 // Follower puts refs into the queue when the catalog or the group changes.
 type Follower struct {
 	Config  *config.Config
+	Env     *env.Env
 	Node    Tree
 	Desired *desired.View
 	Refs    *refs.Table
@@ -54,8 +56,8 @@ type Follower struct {
 	bookmarked time.Time
 }
 
-// FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts with all
-// records, or at the bookmark. For those that were delivered before, no request to the registry is needed.
+// FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts at the
+// bookmark, if there is one. For the records that were delivered before, no request to the registry is needed.
 func (f *Follower) FollowCatalog(ctx context.Context) {
 	changes, stop := f.Node.Watch()
 	defer stop()
@@ -81,6 +83,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
 			// Records with old revisions may be new here, so all are read.
 			epoch, scope, seen, read, replaced = pos.GetEpoch(), pos.GetScope(), 0, 0, true
+			f.quiet = pos.GetRevision()
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
 			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
@@ -89,9 +92,8 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			taken, seen = now, 0
 			f.Report.Set()
 		}
-		large := snap.Len() > f.Desired.Few
-		if seen == 0 && large {
-			f.quiet = pos.GetRevision()
+		if seen == 0 {
+			f.quiet = max(f.quiet, f.Desired.BeforeRecent(snap))
 		}
 		if seen == 0 || snap.Resyncing() != "" {
 			f.Refs.ExpectOlder()
@@ -99,7 +101,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		if first {
 			seen = f.resume(snap)
 		}
-		if snap.Resyncing() == "" || !large { // else older records that arrive are read once, at the end
+		if snap.Resyncing() == "" { // else older records that arrive are read once, at the end
 			read = 0
 		}
 		if f.Config.Registry.Type != "none" {
@@ -115,17 +117,15 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			f.Refs.Reach(seen, f.Node.Received(snap))
 			f.keepBookmark(snap)
 		}
-		var again <-chan time.Time
+		again := bookmarkEvery
 		if f.Refs.HasDeferred() {
-			again = time.After(time.Second)
-		} else if large {
-			again = time.After(bookmarkEvery)
+			again = time.Second
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changes:
-		case <-again:
+		case <-time.After(again):
 		}
 	}
 }
@@ -134,7 +134,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	changed := map[string]bool{}
 	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
-	together := keepsSome(snap) && snap.Len() > f.Desired.Few
+	together := keepsSome(snap)
 	for rec := range snap.Since(revision) {
 		if revision = rec.GetRevision(); snap.EpochOf(rec) == "" { // it is not complete yet, or about to be replaced
 			continue
@@ -172,7 +172,7 @@ func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 			return false
 		}
 	}
-	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= freshAge && f.Refs.Pending(ref) == nil
+	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, freshAge) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are

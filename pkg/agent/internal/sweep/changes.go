@@ -160,7 +160,7 @@ func (s *Sweeper) judged(ref catalog.Ref, shown string) bool {
 // repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the
 // queue, and those whose referrers are to be asked for.
 func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
-	if s.large && !s.busy[repo] && !s.Changes.lately(repo) {
+	if !s.busy[repo] && !s.Changes.lately(repo) {
 		return
 	}
 	for raw := range s.Desired.Catalog().Repository(repo) {

@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/work"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -39,24 +40,21 @@ const (
 // choose sets the depth of a sweep that has just checked the marker.
 func (s *Sweeper) choose(neverSwept bool) {
 	snap := s.Desired.Catalog()
-	s.large = max(snap.Len(), s.share.Tags) > s.Desired.Few
 	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.DistrustNow().Losses == s.stored.Losses
-	if s.depth == whole && s.large && trusted {
+	if s.depth == whole && trusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
 		s.depth = quick
 	}
-	switch s.recent, s.beside, s.busy = s.swept, maxBeside, nil; {
-	case s.depth == quick:
+	switch s.depth {
+	case quick:
 		s.recent = s.Desired.BeforeRecent(snap)
-	case s.depth == regular && s.large:
+	case regular:
 		s.recent = max(s.swept, s.Desired.BeforeRecent(snap))
+		s.share.begin(false)
+	case whole:
+		s.recent = s.swept
+		s.share.begin(true)
 	}
-	if s.depth != quick {
-		s.share.begin(s.depth == whole)
-	}
-	if s.share.Tags = 0; !s.large {
-		return
-	}
-	s.busy = map[string]bool{}
+	s.share.Tags, s.beside, s.busy = 0, env.Bound(s.Env, maxBeside), map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
 		s.busy[p.GetRepository()] = true
@@ -108,7 +106,7 @@ func (s *Sweeper) compare(repo string, tags map[string]string) listing {
 	l.differ = l.size - len(l.known)
 	s.share.Tags += len(tags) - shown + shown*wholeCost/ReferrersEvery // a listed digest leaves only the referrers
 	was, known := s.calm[repo]
-	l.calm = known && was == l.sum && tags != nil && s.large && s.depth == regular && !s.busy[repo] &&
+	l.calm = known && was == l.sum && tags != nil && s.depth == regular && !s.busy[repo] &&
 		!s.Changes.rereads(repo, s.number)
 	return l
 }
@@ -177,7 +175,7 @@ func (s *Sweeper) drain(ctx context.Context, until time.Time) {
 			s.queueMissing()
 		}
 		s.noteCompared()
-		if len(s.left) == 0 && !(s.large && s.Comparing()) || !goesOn() || !work.Sleep(ctx, time.Second) {
+		if len(s.left) == 0 && !s.Comparing() || !goesOn() || !work.Sleep(ctx, time.Second) {
 			return
 		}
 	}
@@ -220,9 +218,7 @@ func (s *Sweeper) load() {
 }
 
 func (s *Sweeper) save() {
-	if s.stored.Round = (round{}); s.large {
-		s.stored.Round = s.share.round
-	}
+	s.stored.Round = s.share.round
 	if err := s.Store.WriteValue(progressKey, s.stored); err != nil {
 		s.Logger.Warn("storing the progress of the sweeps failed; a restart repeats some of their work", "error", err)
 	}

@@ -70,19 +70,17 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 	return errors.Join(append(errs, err, s.reportImmutable(held, append(immutable, unmoved...)), s.checkPrivateHolds(ctx))...)
 }
 
-// holdsEvery is in how many sweeps each hold is examined once, if there are many.
+// holdsEvery is in how many sweeps each hold is examined at least once.
 const holdsEvery = 12
 
 // dueHolds returns the keys of the holds that this sweep examines. They are sorted, since a hold takes all records of its
 // repository.
 func (s *Sweeper) dueHolds(holds map[string]bool) []string {
-	keys := slices.Collect(maps.Keys(holds))
-	if len(keys) > s.Desired.Few {
-		keys = slices.DeleteFunc(keys, func(key string) bool {
-			repo, _, _ := strings.Cut(key, "@")
-			return hashOf(repo)%holdsEvery != s.number%holdsEvery
-		})
-	}
+	sweeps := uint32(min(1+len(holds)/(s.Desired.Few+1), holdsEvery)) //nolint:gosec // it is positive
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(holds)), func(key string) bool {
+		repo, _, _ := strings.Cut(key, "@")
+		return hashOf(repo)%sweeps != s.number%sweeps
+	})
 	slices.Sort(keys)
 	return keys
 }

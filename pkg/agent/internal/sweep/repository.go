@@ -21,7 +21,7 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 	defer func(d depth) { s.depth = d }(s.depth)
 	s.depth = max(s.depth, s.owed[repo])
 	delete(s.left, repo)
-	if s.Refs.IsDeferred(repo) || s.large && s.unavailable != nil || s.depth == whole && s.full() {
+	if s.Refs.IsDeferred(repo) || s.unavailable != nil || s.depth == whole && s.full() {
 		s.leave(repo)
 		return
 	}
@@ -55,7 +55,7 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 		s.failed(ctx, repo, err)
 		return
 	}
-	if s.large && !s.at.found && s.depth != whole {
+	if !s.at.found && s.depth != whole {
 		s.calm[repo] = s.at.sum
 	}
 	delete(s.owed, repo)

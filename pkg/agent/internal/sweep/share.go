@@ -3,6 +3,7 @@ package sweep
 import (
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -31,8 +32,8 @@ type round struct {
 	Since       time.Time // all tags were asked for since then; zero: not yet
 }
 
-func newShare(spread time.Duration) share {
-	return share{most: max(leastShare, int(askedPerSecond*spread.Seconds()))}
+func newShare(e *env.Env, spread time.Duration) share {
+	return share{most: env.Bound(e, max(leastShare, int(askedPerSecond*spread.Seconds())))}
 }
 
 // begin begins a sweep. A whole one asks for all tags.

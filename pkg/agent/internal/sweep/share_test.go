@@ -13,7 +13,7 @@ import (
 func TestShare(t *testing.T) {
 	t.Parallel()
 	const tags = 50_000
-	r := newShare(150 * time.Second)
+	r := newShare(nil, 150*time.Second)
 	sweep := func(whole bool) map[int]bool {
 		asked := map[int]bool{}
 		r.begin(whole)
@@ -52,7 +52,7 @@ func TestShare(t *testing.T) {
 	if n := len(sweep(true)); n != tags {
 		t.Errorf("an urgent sweep within a round asked for %d tags", n)
 	}
-	r = newShare(150 * time.Second)
+	r = newShare(nil, 150*time.Second)
 	if n := len(sweep(false)); n > 2*r.most || !r.Since.IsZero() {
 		t.Errorf("a sweep that expected no tags asked for %d, and all count as asked for since %v", n, r.Since)
 	}

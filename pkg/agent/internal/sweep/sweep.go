@@ -67,8 +67,9 @@ func (s *Sweeper) Run(ctx context.Context) {
 				next = time.Now().Add(wait)
 			}
 		}
-		s.noteCompared() // before the report, so that a small sweep is over when it is reported
-		until, wasQuick, more := time.Now().Add(wait), s.depth == quick, len(s.left) > 0 || s.large
+		s.noteCompared() // before the report, so that a sweep that leaves nothing is over when it is reported
+		until, wasQuick := time.Now().Add(wait), s.depth == quick
+		more := len(s.left) > 0 || wasQuick || s.losses > s.stored.Losses
 		s.Checks.Update(func(r *local.RegistryState) {
 			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
 			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
@@ -134,7 +135,7 @@ func (s *Sweeper) Comparing() bool {
 
 // Sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
 // changed it sends few requests, spread over time: a list of tags for each repository, and one request for
-// each tag. If there are very many tags, each sweep asks for a share of them: see share. Harbor shows in a few
+// each tag of its share, which in a small registry is all of them: see share. Harbor shows in a few
 // requests what changed: see changes. Referrers are asked for only if something suggests that they changed:
 // see causeOf. One sweep runs at a time.
 type Sweeper struct {
@@ -185,13 +186,11 @@ type Sweeper struct {
 	first bool
 	// depth is regular, unless notifications may have been missed.
 	depth depth
-	// large: there are more tags than are checked after each start.
-	large bool
 	// recent is the revision after which records count as changed.
 	recent uint64
 	// beside is what is left of maxBeside.
 	beside int
-	// busy are the repositories of a large catalog with refs that wait for something.
+	// busy are the repositories with refs that wait for something.
 	busy map[string]bool
 	// at is the repository that is being swept.
 	at listing
@@ -220,7 +219,7 @@ func New(deps Deps) *Sweeper {
 	indexes, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
 		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
-		share: newShare(interval / 2), Changes: newChanges(interval),
+		share: newShare(deps.Env, interval/2), Changes: newChanges(interval),
 		referrers: referrers, indexes: indexes, calm: map[string]uint64{},
 		unread: map[string]error{}, owed: map[string]depth{}, left: map[string]bool{},
 	}
@@ -328,9 +327,7 @@ func (s *Sweeper) end(revision uint64, losses int) {
 	if s.depth != quick {
 		s.share.end()
 	}
-	if s.large {
-		s.save()
-	}
+	s.save()
 }
 
 // queueMissing queues the missing refs, oldest first.

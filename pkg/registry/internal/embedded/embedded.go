@@ -192,6 +192,9 @@ func (e *Registry) Run(ctx context.Context) error {
 	if e.gate != nil {
 		handler = e.gate.wrap(handler)
 	}
+	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
+		handler = wrap(handler)
+	}
 	server := &http.Server{
 		Handler: handler, ConnContext: markOwn, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute,
 		ErrorLog: slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),

@@ -11,26 +11,20 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// To list digests in order takes all manifests, for each slice of a pass and after each start. A large catalog has more
-// of them than the cache. So there the scrub takes one repository at a time, in the order of the hashes of their names,
-// and the catalog is its index. A pass then reads each manifest for one list only, and no list is longer than a
-// repository. The position is that hash and a digest, so it is as evenly distributed as a digest alone.
+// The scrub takes one repository at a time, in the order of the hashes of their names, so the catalog is its index. A
+// pass reads each manifest for one list only, and no list is longer than a repository. A position is that hash and a
+// digest, so positions are evenly distributed.
 
-const (
-	// scrubByRepository is the size of a catalog, in multiples of desired.View.Few, above which that is done.
-	scrubByRepository = 20
-	// maxShared bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
-	maxShared = 50_000
-)
+// maxShared bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
+const maxShared = 50_000
 
-// listByRepository yields the items between two positions.
-func (x *Auditor) listByRepository(ctx context.Context, snap *catalog.Snapshot, after, before string) iter.Seq[scrubItem] {
+// ScrubList yields the digests between two positions that lie under live records and held content.
+func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
 	repos := map[string]string{}
-	for repo := range snap.Repositories("**") {
+	for repo := range x.Desired.Catalog().Repositories("**") {
 		hash := digests.Hex(registry.DigestOf([]byte(repo)))
 		if (hash > after || strings.HasPrefix(after, hash)) && (before == "" || hash < before) {
 			repos[hash] = repo
@@ -43,7 +37,7 @@ func (x *Auditor) listByRepository(ctx context.Context, snap *catalog.Snapshot, 
 				from = ""
 			}
 			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
-			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, "", add) {
+			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, add) {
 				if it.Prefix = hash; !yield(it) {
 					return
 				}

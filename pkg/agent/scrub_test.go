@@ -10,11 +10,10 @@ import (
 
 	"github.com/fanout-io/fanout/internal/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// TestScrubByRepository: a pass over a large catalog can go on at any item. A blob of several repositories is read once,
+// TestScrubByRepository: a pass can go on at any item. A blob of several repositories is read once,
 // and if it is lost, all of them are repaired at the turn of the first.
 func TestScrubByRepository(t *testing.T) { inWorld(t, testScrubByRepository) }
 
@@ -26,11 +25,9 @@ func testScrubByRepository(t *testing.T) {
 		gd.shows(repo+":1", hq.putArtifact(repo, "1", nil, right(base), right([]byte(repo))).GetDigest())
 		gd.state(repo+":1", "")
 	}
-	x := *gd.auditor
-	x.Desired, _ = desired.New(gd.Config, gd.Node.Catalog)
-	x.Desired.Few = 0
+	x := gd.auditor
 	scrubbing := func() *audit.Scrubbing {
-		return &audit.Scrubbing{A: &x, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
+		return &audit.Scrubbing{A: x, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
 	}
 
 	all, w := slices.Collect(x.ScrubList(t.Context(), "", "")), scrubbing()

@@ -21,7 +21,6 @@ func BenchmarkScrubPass(b *testing.B) {
 	for _, tags := range []int{5000, 50_000} {
 		b.Run(fmt.Sprint(tags), func(b *testing.B) {
 			s := parttest.New(b, &config.Config{Site: "hq1", Group: "hq", DataDir: b.TempDir()})
-			s.Desired.Few = 0
 			apply := func(c *catalogv1.Change) {
 				if r := s.Catalog.Apply(&catalogv1.Command{Actor: "test", Time: timestamppb.Now(), Changes: []*catalogv1.Change{c}})[0]; r.Err != nil {
 					b.Fatal(r.Err)
