@@ -35,6 +35,8 @@ func (t *site) checkMove(name, digest string) {
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
 	case digest == "" && t.group.trims && !f.isPin():
 		f.shown[t] = append(f.shown[t], "") // checkKept judges what remains
+	case time.Now().Before(f.thaw) && (t.group == f.frozen || t.group.parent == f.frozen && !t.group.fallback):
+		s.violated("frozen: %s has moved %s during the freeze of %s", t.name, name, f.frozen.path)
 	case f.forgotten:
 		s.violated("least reach: %s has moved %s, although it knows that the tag has expired", t.name, name)
 	case !slices.Contains(f.values[t.group][f.reached[t]:], digest):
@@ -110,7 +112,7 @@ func (s *sim) checkTree(r *rand.Rand) {
 			}
 			for _, m := range g.GetMembers() {
 				t := s.site(m.GetSite())
-				if m.GetState() != "synced" || t.registry == nil {
+				if m.GetState() != "synced" || t.registry == nil || t.group.frozen() { // a held tag is no lag
 					continue
 				}
 				for _, f := range s.allRefs() {
@@ -202,26 +204,30 @@ func (s *sim) checkSpool(r *rand.Rand) {
 }
 
 // converge waits until all registries show the last values, and headquarters reports that.
-func (s *sim) converge() {
+func (s *sim) converge() { s.convergeAt(s.sites) }
+
+func (s *sim) convergeAt(sites []*site) {
 	s.until("all registries are as they should be", func() error {
-		err := s.equal()
+		err := s.equalAt(sites)
 		if err != nil {
 			_ = s.synced() // for the approvals that it gives
 		}
 		return err
 	})
-	s.until("all sites are synced", s.synced)
-	s.must(s.equal())
+	s.until("all sites are synced", func() error { return s.reportedSynced(sites...) })
+	s.must(s.equalAt(sites))
 	s.checkLinks()
-	s.say("the tree has converged")
+	s.say("%d of %d sites have converged", len(sites), len(s.sites))
 }
 
-func (s *sim) equal() error {
+func (s *sim) equal() error { return s.equalAt(s.sites) }
+
+func (s *sim) equalAt(sites []*site) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
 	for _, f := range s.allRefs() {
-		for _, t := range withRegistry(s.sites) {
+		for _, t := range withRegistry(sites) {
 			if !t.follows(f) {
 				continue
 			}
@@ -232,7 +238,7 @@ func (s *sim) equal() error {
 			}
 		}
 	}
-	for _, t := range withRegistry(s.sites) {
+	for _, t := range withRegistry(sites) {
 		errs = append(errs, t.checkKept(), t.checkPurged())
 	}
 	return errors.Join(errs...)

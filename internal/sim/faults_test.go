@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"path"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/world"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 // outage draws how long a fault lasts. The limits lie around the timeouts of raft, of calls and of links.
@@ -47,16 +45,12 @@ func crashWhileWriting(s *sim, r *rand.Rand) action {
 	t, nth := pick(r, withRegistry(s.sites)...), 1+r.IntN(4)
 	return s.fault(r, t.group, t.name, fmt.Sprintf("kill %s after PUT number %d", t.name, nth), func() {
 		puts := make(chan struct{}, nth)
-		remove := t.registry.AddFault(harbortest.Fault{Match: func(req *http.Request) bool {
-			if req.Method == http.MethodPut {
-				select {
-				case puts <- struct{}{}:
-				default:
-				}
+		defer t.registry.onPut(func() {
+			select {
+			case puts <- struct{}{}:
+			default:
 			}
-			return false
-		}})
-		defer remove()
+		})()
 		timeout, cancel := s.call()
 		defer cancel()
 		for range nth {
@@ -127,26 +121,35 @@ func slowUplink(s *sim, r *rand.Rand) action {
 }
 
 // applyBudget slows or stops the link to a group, or all links to its children. That is no excuse to send anything
-// twice, either.
+// twice, either. A budget with a schedule stays, and its period must end by itself.
 func applyBudget(s *sim, r *rand.Rand) action {
 	g, kbit, lasts := pick(r, s.groups...), pick[int64](r, 0, 0, 64, 256), between(r, time.Second, 2*time.Minute)
 	budget := &catalogv1.Budget{Name: path.Base(g.path), Groups: []string{g.path}}
-	always, links := []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60, Rate: kbit * 1000}}, "the link to"
+	periods, links := []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60, Rate: kbit * 1000}}, "the link to"
 	if g.parent == nil || len(g.children) > 0 && r.IntN(3) == 0 {
-		budget.Children, links = always, "the children of"
+		budget.Children, links = periods, "the children of"
 	} else {
-		budget.Link = always
+		budget.Link = periods
 	}
-	what := fmt.Sprintf("give %s %s a budget of %d kbit/s for %s", links, g.path, kbit, lasts)
+	what, scheduled := fmt.Sprintf("give %s %s a budget of %d kbit/s for %s", links, g.path, kbit, lasts), r.IntN(3) == 0
+	if scheduled {
+		what = fmt.Sprintf("give %s %s a budget of %d kbit/s during the next minute", links, g.path, kbit)
+	}
 	return action{what: what, locks: []string{g.path + " budget"}, do: func() {
 		set := func(req *adminv1.SetBudgetsRequest) error {
 			_, err := ask(s.hq(), (*process).SetBudgets, req)
 			return err
 		}
+		if next := time.Now().UTC().Add(time.Minute).Truncate(time.Minute); scheduled {
+			periods[0].From = uint32(next.Hour()*60 + next.Minute())
+			periods[0].To, lasts = periods[0].From+1, time.Until(next)+time.Minute
+		}
 		s.until("the budget of "+g.path+" is stored", func() error {
 			return set(&adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true})
 		})
-		s.sleep(lasts)
+		if s.sleep(lasts); scheduled {
+			return
+		}
 		s.until("the budget of "+g.path+" is deleted", func() error {
 			err := set(&adminv1.SetBudgetsRequest{Remove: []string{budget.GetName()}})
 			return unless(err == nil || status.Code(err) == codes.NotFound, "%v", err) // an earlier attempt may have worked
@@ -227,10 +230,8 @@ func (t *site) wipe() (done bool) {
 			}
 		})
 		if done {
-			// From now on a wipe can fall between a blob and its manifest, which only the registry can notice.
-			t.registry.Turn(func(k *harbortest.Knobs) { k.AcceptIncomplete = false })
 			t.registry.Stop()
-			t.registry.Wipe()
+			t.registry.wipe()
 			s.say("the registry of %s is wiped", t.name)
 		}
 	})
@@ -270,7 +271,7 @@ func deleteBelow(s *sim, r *rand.Rand) action {
 		s.still(func() {
 			if t.shows(f) != "" {
 				s.locked(func() { f.lost[t] = true })
-				t.registry.SetTag(f.repo, f.tag, "")
+				t.registry.deleteTag(f.repo, f.tag)
 			}
 		})
 	}}

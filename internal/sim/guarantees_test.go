@@ -107,7 +107,7 @@ func TestWrongBytesAreNotKept(t *testing.T) {
 		r, f, layer := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1"), []byte("right")
 		img := &image{repo: f.repo, blobs: map[string][]byte{}}
 		img.top = img.add(registrytest.NewImage(1, layer))
-		heal := hq.sites[0].registry.AddFault(harbortest.Fault{
+		heal := hq.sites[0].fake.AddFault(harbortest.Fault{
 			Match: harbortest.On(http.MethodGet, registry.DigestOf(layer)), Status: http.StatusOK, Body: "wrong",
 		})
 		s.publish(r, f, s.register(img))
@@ -156,7 +156,7 @@ func TestTwoRepositoriesWithOneName(t *testing.T) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
 		city := s.addGroup(hq, "city", groupSpec{registries: 1, names: `{match: "app/old/**", as: "app/**"}`}).sites[0]
 		var moves atomic.Int32
-		city.registry.OnMove(func(name, _ string) {
+		city.fake.OnMove(func(name, _ string) {
 			if name == "app/web:v1" {
 				moves.Add(1)
 			}

@@ -73,11 +73,11 @@ func jumpClock(s *sim, r *rand.Rand) action {
 	ahead := pick[time.Duration](r, 1, -1) * between(r, time.Minute, pick(r, 10*time.Minute, 3*time.Hour, 72*time.Hour))
 	hosts := pick(r, "agent", "registry", "agent and registry")
 	set := func(ahead time.Duration) {
-		if strings.Contains(hosts, "agent") || t.registry == nil {
+		if strings.Contains(hosts, "agent") || t.fake == nil {
 			t.host.SetClock(ahead)
 		}
-		if strings.Contains(hosts, "registry") && t.registry != nil {
-			t.registry.Host.SetClock(ahead)
+		if strings.Contains(hosts, "registry") && t.fake != nil {
+			t.fake.Host.SetClock(ahead)
 		}
 	}
 	what := fmt.Sprintf("the clock of the %s of %s is %s ahead for %s, with pushes to %%s", hosts, t.name, ahead, lasts)

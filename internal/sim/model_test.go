@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -37,6 +38,9 @@ type ref struct {
 	expired, forgotten bool
 	// version is the place of the tag among those of its repository; 0 if the model does not know it.
 	version int
+	// frozen is a group that was frozen before the tag was pushed, and stays so until thaw.
+	frozen *group
+	thaw   time.Time
 }
 
 // ref returns the model of a tag, given as REPOSITORY:TAG.
@@ -121,6 +125,10 @@ type image struct {
 	purged bool
 }
 
+func (img *image) pinName() string {
+	return img.repo + ":" + pinPrefix + strings.TrimPrefix(img.top.Digest, "sha256:")
+}
+
 // baseLayers are shared between all images and repositories.
 var baseLayers = [][]byte{
 	registrytest.Bytes(1, 20<<10), registrytest.Bytes(2, 90<<10), registrytest.Bytes(3, 300<<10),
@@ -171,7 +179,7 @@ func (t *site) lacks(img *image) error {
 		digests = append(digests, m.Digest)
 	}
 	for _, d := range digests {
-		if _, ok := t.registry.Content(img.repo, d); !ok {
+		if !t.registry.has(img.repo, d) {
 			return fmt.Errorf("%s lacks %s of %s@%s", t.name, short(d), img.repo, short(img.top.Digest))
 		}
 	}

@@ -2,10 +2,13 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"regexp"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -38,6 +41,8 @@ const (
 	backAtTheGate = "roll it back before the approval"
 	backMidway    = "roll it back during the second wave"
 	backAfterward = "roll it back after its success"
+	fixAtTheGate  = "supersede it before the approval"
+	fixMidway     = "supersede it during the second wave"
 )
 
 // release pushes one or two services and promotes them to their tags "live": first at headquarters and in one other
@@ -45,42 +50,111 @@ const (
 func release(s *sim, r *rand.Rand) action {
 	services := pick(r, []string{"web"}, []string{"api"}, []string{"api", "web"})
 	canary, offline := pick(r, s.groups[1:]...), pick(r, "wait", "skip")
-	end := pick(r, succeeds, succeeds, backAtTheGate, backMidway, backAfterward)
+	end := pick(r, succeeds, succeeds, backAtTheGate, backMidway, backAfterward, fixAtTheGate, fixMidway)
+	if s.holds > 0 && (end == backMidway || end == backAfterward) { // a fault could outlast the hold
+		end = backAtTheGate
+	}
 	what := fmt.Sprintf("release %v first to %s, %s for offline groups, and %s", services, canary.path, offline, end)
 	return action{what: what, locks: services, do: func() {
-		req := &adminv1.StartRolloutRequest{As: "live", Plan: fmt.Appendf(nil, plan, 1+r.IntN(3), offline, canary.path)}
-		before, after, version := map[*ref]string{}, map[*ref]string{}, fmt.Sprint(":v", r.Uint32())
-		for _, name := range services {
-			source, live := s.ref(stagedProject+name+version), s.ref(stagedProject+name+":live")
-			img := s.newImage(r, source, layerSize(r))
-			s.pushOrPublish(r, source, img)
-			s.allowRecall(img)
-			req.Refs, before[live], after[live] = append(req.Refs, source.name), s.current(live), img.top.Digest
-		}
-		expect := func(digests map[*ref]string, groups ...*group) {
-			for f, digest := range digests {
-				s.expect(f, digest, groups...)
-			}
-		}
-
-		expect(after, s.hq(), canary)
-		id := s.promote(req)
-		s.awaitPhase(id, "awaiting-approval")
-		if end != backAtTheGate {
-			expect(after, s.groups...)
-			s.steer(id, "approve", "running", "staging", "paused", "succeeded")
+		plan := fmt.Appendf(nil, plan, 1+r.IntN(3), offline, canary.path)
+		first := s.startRelease(r, services, canary, &adminv1.StartRolloutRequest{Plan: plan})
+		if end != backAtTheGate && end != fixAtTheGate {
+			first.approve()
 		}
 		if end == succeeds || end == backAfterward {
-			s.awaitPhase(id, "succeeded")
+			s.awaitPhase(first.id, "succeeded")
 		}
-		if end != succeeds {
-			s.sleep(between(r, 0, pick(r, time.Second, 10*time.Second)))
-			expect(before, s.groups...)
-			s.steer(id, "rollback", "rolling-back", "rolled-back")
-			s.awaitPhase(id, "rolled-back")
+		s.sleep(between(r, 0, pick(r, time.Second, 10*time.Second)))
+		switch end {
+		case backAtTheGate, backMidway, backAfterward:
+			first.expectAll(first.before, s.groups...)
+			s.steer(first.id, "rollback", "rolling-back", "rolled-back")
+			s.awaitPhase(first.id, "rolled-back")
+		case fixAtTheGate, fixMidway:
+			fix := s.startRelease(r, services[:1], canary, &adminv1.StartRolloutRequest{Plan: plan, Supersede: true, Others: "finish"})
+			fix.approve()
+			s.awaitPhase(fix.id, "succeeded")
+			if len(services) == 1 {
+				break
+			}
+			if maps.Copy(first.after, fix.after); end == fixAtTheGate {
+				first.approve()
+			}
+			s.awaitPhase(first.id, "succeeded")
 		}
-		for f := range after {
+		for f := range first.after {
 			s.settle(f)
+		}
+	}}
+}
+
+// promotion is a rollout of the tags "live".
+type promotion struct {
+	*sim
+	id            string
+	before, after map[*ref]string
+}
+
+// startRelease pushes services and promotes them. It returns when the second wave waits for its approval.
+func (s *sim) startRelease(r *rand.Rand, services []string, canary *group, req *adminv1.StartRolloutRequest) promotion {
+	p, version := promotion{sim: s, before: map[*ref]string{}, after: map[*ref]string{}}, fmt.Sprint(":v", r.Uint32())
+	for _, name := range services {
+		source, live := s.ref(stagedProject+name+version), s.ref(stagedProject+name+":live")
+		img := s.newImage(r, source, layerSize(r))
+		s.pushOrPublish(r, source, img)
+		req.As, req.Refs = live.tag, append(req.Refs, source.name)
+		p.before[live], p.after[live] = s.current(live), img.top.Digest
+	}
+	p.expectAll(p.after, s.hq(), canary)
+	p.id = s.promote(req)
+	s.awaitPhase(p.id, "awaiting-approval")
+	for f, digest := range p.after {
+		for _, t := range withRegistry(s.sites) {
+			if g := t.group; g.private && g != s.hq() && g != canary && t.registry.has(f.repo, digest) {
+				s.fail("least reach: %s@%s can be pulled at %s before its wave", f.repo, short(digest), t.name)
+			}
+		}
+	}
+	return p
+}
+
+func (p promotion) expectAll(digests map[*ref]string, groups ...*group) {
+	for f, digest := range digests {
+		p.expect(f, digest, groups...)
+	}
+}
+
+func (p promotion) approve() {
+	p.expectAll(p.after, p.groups...)
+	p.steer(p.id, "approve", "running", "staging", "paused", "succeeded")
+}
+
+// freeze freezes a group, and then pushes a tag, which must wait there. The freeze runs out, or is thawed.
+func freeze(s *sim, r *rand.Rand) action {
+	g, lasts, thaws := pick(r, s.groups[1:]...), between(r, 20*time.Second, time.Minute), r.IntN(2) == 0
+	name, what := fmt.Sprint("app/web:f", r.Uint32()), fmt.Sprintf("freeze %s for %s, with a thaw: %v", g.path, lasts, thaws)
+	// A freeze is in the group's own catalog, and its end is a time of day.
+	return action{what: what, locks: []string{g.path + " data", trueClocks}, do: func() {
+		s.locked(func() { g.freezes++ })
+		defer func() { time.AfterFunc(aftermath, func() { s.locked(func() { g.freezes-- }) }) }()
+		var until time.Time
+		s.until("freeze "+g.path, func() error {
+			until = time.Now().Add(lasts)
+			req := &adminv1.SetFreezeRequest{Group: g.path, Reason: "test", Until: timestamppb.New(until)}
+			if thaws {
+				req.Until = timestamppb.New(until.Add(time.Hour))
+			}
+			_, err := ask(g, (*process).SetFreeze, req)
+			return err
+		})
+		f := s.ref(name)
+		s.locked(func() { f.frozen, f.thaw = g, until })
+		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		if s.sleep(time.Until(until)); thaws {
+			s.until("thaw "+g.path, func() error {
+				_, err := ask(g, (*process).SetFreeze, &adminv1.SetFreezeRequest{Group: g.path, Thaw: true})
+				return err
+			})
 		}
 	}}
 }

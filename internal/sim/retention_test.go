@@ -10,7 +10,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // What follows when a tag has expired.
@@ -49,7 +49,7 @@ func (s *sim) expire(r *rand.Rand, f *ref) {
 	s.locked(func() { f.expired = true })
 	s.say("retention deletes %s", f.name)
 	for _, t := range at {
-		t.registry.SetTag(f.repo, f.tag, "")
+		t.registry.deleteTag(f.repo, f.tag)
 		s.locked(func() { f.reached[t] = len(f.values[t.group]) - 1 })
 		t.collect(1)
 	}
@@ -72,8 +72,7 @@ func (t *site) collect(ownClients int) {
 		}
 		held := t.undoable()
 		t.wiped = time.Now()
-		t.registry.Turn(func(k *harbortest.Knobs) { k.AcceptIncomplete = false }) // see wipe
-		t.registry.CollectGarbage()
+		t.registry.collect()
 		for _, img := range held {
 			if !t.holds(img) {
 				s.violated("durable: %s has deleted the tag of %s without a hold", t.name, short(img.top.Digest))
@@ -90,7 +89,7 @@ func (t *site) collect(ownClients int) {
 func (t *site) undoable() (list []*image) {
 	for _, name := range movingRefs {
 		f := t.s.refs[name]
-		if f == nil || f.changing || t.group.trims || isSecret(name) || len(f.shown[t]) < 2 {
+		if f == nil || f.changing || t.s.holds > 0 || t.group.trims || isSecret(name) || len(f.shown[t]) < 2 {
 			continue
 		}
 		values, shown := f.values[t.group], f.shown[t]
@@ -105,9 +104,27 @@ func (t *site) undoable() (list []*image) {
 
 // holds reports whether the registry has the manifest of an image, in its repository or in that of the holds.
 func (t *site) holds(img *image) bool {
-	_, there := t.registry.Content(img.repo, img.top.Digest)
-	_, held := t.registry.Content("fanout/held", img.top.Digest)
-	return there || held
+	return t.registry.has(img.repo, img.top.Digest) || t.registry.has(registry.HeldRepository, img.top.Digest)
+}
+
+// holdsEnded returns an error if holds are short, and a registry still holds an image that no wave and no pin needs.
+func (s *sim) holdsEnded() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range withRegistry(s.sites) {
+		for name, digest := range t.registry.Tags() {
+			repo, tag, _ := strings.Cut(name, ":")
+			isHold := repo == registry.HeldRepository || strings.HasPrefix(tag, registry.HoldPrefix+short(digest)) // not a date
+			img := s.images[digest]
+			if s.holds == 0 || !isHold || img == nil || strings.HasPrefix(img.repo, stagedProject) {
+				continue
+			}
+			if pin := s.refs[img.pinName()]; pin == nil || pin.last(t.group) == "" {
+				return fmt.Errorf("%s holds %s@%s as %s", t.name, img.repo, short(digest), name)
+			}
+		}
+	}
+	return nil
 }
 
 // pushVersions pushes releases whose order is certain, so that the model knows which of them subscribe.keep keeps.

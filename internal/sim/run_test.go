@@ -19,6 +19,17 @@ import (
 	"github.com/fanout-io/fanout/internal/world"
 )
 
+// treeSpec is what all groups have in common.
+type treeSpec struct {
+	certificates time.Duration // their lifetime; 0: the tree is not secured
+	holds        time.Duration // holds.duration; 0: longer than any run
+	expires      bool          // headquarters does not propagate deletions
+	shrink       int           // see env.Env.Shrink
+}
+
+// hop is the least time that a message takes.
+const hop = 500 * time.Microsecond
+
 // sim is one run.
 type sim struct {
 	t      *testing.T
@@ -33,8 +44,7 @@ type sim struct {
 	quiet chan struct{}
 
 	// These do not change after start.
-	tls      bool
-	expires  bool     // headquarters does not propagate deletions
+	treeSpec
 	groups   []*group // parents first
 	sites    []*site
 	schedule []action
@@ -77,7 +87,7 @@ func newSim(t *testing.T, seed uint64, dir string) *sim {
 	}
 	s.ctx, s.cancel = context.WithCancel(t.Context())
 	// With a delay on every way, time stands still between all steps, and so a crash can fall between any two.
-	s.world.Link(world.Anywhere, world.Anywhere).Shape(0, 500*time.Microsecond)
+	s.world.Link(world.Anywhere, world.Anywhere).Shape(0, hop)
 	return s
 }
 
@@ -88,6 +98,7 @@ func (s *sim) stop() {
 		site.host.PowerOff()
 	}
 	s.background.Wait()
+	time.Sleep(time.Second) // a server of net/http lingers after it has closed a connection
 }
 
 // say adds a line to the story of the run.
@@ -135,7 +146,8 @@ func (s *sim) report(t *testing.T, repeat string) {
 		return
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "tree, TLS %v, deleted tags expire %v:\n", s.tls, s.expires)
+	fmt.Fprintf(&b, "tree with certificates for %s, holds for %s, expiry %v, bounds divided by %d:\n",
+		s.certificates, s.holds, s.expires, s.shrink)
 	for _, g := range s.groups {
 		fmt.Fprintf(&b, "  %s %+v\n", g.path, g.groupSpec)
 	}

@@ -80,9 +80,9 @@ func startLargeTree(s *sim) *largeTree {
 		}
 	}
 	for _, t := range withRegistry(s.sites) {
-		t.registry.OnMove(func(name, digest string) {
+		t.fake.OnMove(func(name, digest string) {
 			t.checkMove(name, digest)
-			t.registry.Requests() // forgets them
+			t.fake.Requests() // forgets them
 			s.locked(func() {
 				if times := x.shownAt[s.refs[name]]; times != nil {
 					times[t] = time.Now()

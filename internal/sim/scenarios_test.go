@@ -265,3 +265,16 @@ func TestKeepThatWaitsForApproval(t *testing.T) {
 		s.converge()
 	})
 }
+
+// TestSubscriptionBeyondItsGrant: a group subscribes to everything, and is granted less. It does not wait for the rest.
+func TestSubscriptionBeyondItsGrant(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.certificates = time.Hour
+		s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1, secrets: true})
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1")
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.sleep(10 * time.Second)
+		s.converge()
+	})
+}

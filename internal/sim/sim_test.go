@@ -35,17 +35,18 @@ var actions = []struct {
 	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
 	draw func(*sim, *rand.Rand) action
 }{
-	{100, pushNew}, {120, pushAgain}, {40, pushBack}, {25, pushRivals}, {25, publishAndLose},
-	{40, unpublish}, {40, deleteInRegistry}, {60, release},
+	{100, pushNew}, {120, pushAgain}, {70, pushEdits}, {20, pushVersions}, {25, pushRivals}, {25, publishAndLose},
+	{30, pin}, {60, release},
+
+	{40, pushBack}, {40, unpublish}, {40, deleteInRegistry}, {15, purge}, {25, resubscribe}, {50, applyBudget}, {30, freeze},
 
 	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
-	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow},
-	{60, breakUplink}, {30, slowUplink}, {50, isolateMember},
-
-	{70, pushEdits}, {50, applyBudget}, {30, pin},
-
-	{40, collectGarbage}, {20, pushVersions}, {25, resubscribe}, {15, purge}, {50, fillDisk}, {40, jumpClock},
+	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
+	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
 }
+
+// workloads is the number of rows at the start of actions that bring images.
+const workloads = 8
 
 // action is one line of a schedule.
 type action struct {
@@ -76,8 +77,12 @@ func TestSim(t *testing.T) {
 		s.start()
 		s.watch()
 		s.play(schedule)
+		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
+			s.breakMinority(r)
+		}
 		s.converge()
 		s.checkQuietLinks()
+		s.until("the holds have ended", s.holdsEnded)
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})
 }
@@ -122,12 +127,14 @@ func watchdog(t *testing.T, repeat string) *atomic.Bool {
 
 // drawTree makes headquarters, two provinces and two or three cities.
 func (s *sim) drawTree(r *rand.Rand) {
-	s.tls = r.IntN(4) == 0
+	s.certificates = pick(r, 0, 0, 0, 4*time.Minute, 10*time.Minute)
+	s.holds, s.shrink = pick(r, 0, 0, time.Minute), pick(r, 1, 100, 300)
 	spec := func(chanceOfThree int) groupSpec {
 		g := groupSpec{
 			registries: 1, harbor: r.IntN(3) == 0, secrets: r.IntN(2) == 0, spool: pick[int64](r, 1<<30, 1<<30, 1<<20),
 			rate: pick[int64](r, 1, 4, 20) * world.Mbit, delay: between(r, 5*time.Millisecond, 100*time.Millisecond),
 		}
+		g.embedded, g.private = !g.harbor && r.IntN(2) == 0, r.IntN(3) > 0
 		if r.IntN(100) < chanceOfThree {
 			g.witness = r.IntN(2) == 0
 			g.registries = map[bool]int{true: 2, false: 3}[g.witness]
@@ -153,9 +160,20 @@ func (s *sim) drawTree(r *rand.Rand) {
 
 // drawSchedule returns the actions of a run in their order.
 func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []action) {
-	for _, row := range actions {
+	var swarm []int // some runs have only a few kinds of actions, but many of them
+	if r.IntN(4) == 0 {
+		workload := r.IntN(workloads)
+		others := slices.DeleteFunc(r.Perm(len(actions)), func(i int) bool { return i == workload })
+		swarm = append(others[:1+r.IntN(3)], workload)
+	}
+	for i, row := range actions {
 		r := rand.New(rand.NewPCG(r.Uint64(), 0)) // so that a new row changes no other
 		perHour := float64(row.perHour) * pick(r, 0.0, 1, 1, 1, 2)
+		if slices.Contains(swarm, i) {
+			perHour = float64(row.perHour) * 10
+		} else if swarm != nil {
+			continue
+		}
 		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }
 		for at := time.Duration(0); perHour > 0; {
 			if at += next(); at >= length {

@@ -56,21 +56,6 @@ func (g *group) allowImage(img *image) {
 	}
 }
 
-// allowRecall makes room for an image whose priority is about to rise. A site then cancels the requests that its
-// parent has kept waiting, and sends them again. It never sees, and so can't count, the bytes that were under way.
-// The parent's word that it waits can be old, since it queues behind content. So they can exceed a round trip.
-func (s *sim) allowRecall(img *image) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var size int64
-	for _, content := range img.blobs {
-		size += framed(content)
-	}
-	for _, g := range s.groups[1:] {
-		g.traffic.allowed += min(size, g.rate/2+int64(float64(g.rate)*2*g.delay.Seconds()))
-	}
-}
-
 // framed returns the size of a blob with the headers of the protocols.
 func framed(content []byte) int64 { return int64(len(content))*102/100 + 512 }
 
@@ -102,7 +87,7 @@ func (s *sim) lacking(g *group) map[string][]byte {
 	for _, t := range withRegistry(g.sites) {
 		for _, img := range s.images {
 			for digest, content := range img.blobs {
-				if _, ok := t.registry.Content(img.repo, digest); !ok && g.mayGet(img.repo) {
+				if !t.registry.has(img.repo, digest) && g.mayGet(img.repo) {
 					blobs[digest] = content
 				}
 			}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,22 +26,24 @@ import (
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
 const (
-	fabricPort = 7400
-	raftPort   = 7401
-	httpPort   = 7402
+	fabricPort   = 7400
+	raftPort     = 7401
+	httpPort     = 7402
+	registryPort = 5000
 )
 
 // groupSpec is the shape of a group.
 type groupSpec struct {
 	registries int
 	witness    bool
-	harbor     bool   // else plain registries
+	harbor     bool // without this and embedded, it has plain registries
+	embedded   bool
+	private    bool   // it has "holds.staged: private"
 	secrets    bool   // it subscribes to secret/**, too
 	keep       int    // subscribe.keep
 	fallback   bool   // headquarters is its fallback parent
@@ -63,18 +66,23 @@ type group struct {
 	trims bool
 	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
 	wavers, wavered bool
+	// freezes counts those that may apply, or that a report may still be about.
+	freezes int
 }
 
-// site is an agent and its registry, each on a host of its own.
+// site is an agent and its registry.
 type site struct {
 	s        *sim
 	name     string
 	group    *group
 	host     *world.Host
-	registry *world.Registry // nil at a witness
+	registry siteRegistry    // nil at a witness
+	fake     *world.Registry // the same, unless it is embedded
 
 	agent *process // the latest one
 	boots int
+	// broken is set while it is known to stay broken. Clients then use other members.
+	broken atomic.Bool
 
 	clients int       // how many changes that were made at its registry are not in the catalog yet
 	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
@@ -89,13 +97,17 @@ type site struct {
 // process is one run of an agent.
 type process struct {
 	*world.Process
-	adminv1.AdminServiceClient
-	dataDir string
-	began   time.Time
-	stop    func() // begins a clean stop
-	stopped chan struct{}
-	crashed atomic.Bool
-	counted map[string]int64 // the last readings of its counters
+	adminv1.AdminServiceClient // over the socket
+
+	publisher adminv1.AdminServiceClient
+	embedded  *registry.Embedded
+	alive     context.Context // ends when it begins to stop
+	dataDir   string
+	began     time.Time
+	stop      func() // begins a clean stop
+	stopped   chan struct{}
+	crashed   atomic.Bool
+	counted   map[string]int64 // the last readings of its counters
 }
 
 func (s *sim) hq() *group { return s.groups[0] }
@@ -137,21 +149,6 @@ func (s *sim) addSite(g *group, name string) *site {
 	return site
 }
 
-func (t *site) addRegistry() {
-	cfg := harbortest.Config{Knobs: world.Plain, HookURL: "http://" + t.host.Addr(httpPort) + "/hooks/harbor"}
-	if t.group.harbor {
-		cfg.Knobs = harbortest.Knobs{DeleteRight: true, ArtifactRight: true}
-	}
-	cfg.Knobs.AcceptIncomplete = true // so that only the agent keeps images complete
-	t.registry = t.s.world.Host(t.name+"-registry", "registries").Registry(cfg)
-	if t.group.parent == nil {
-		for _, project := range []string{"app", "prod", "secret"} {
-			t.registry.SetProject(project, harbortest.Project{})
-		}
-	}
-	t.registry.OnMove(t.checkMove)
-}
-
 // withRegistry returns the sites that are no witnesses.
 func withRegistry(sites []*site) []*site {
 	return slices.DeleteFunc(slices.Clone(sites), func(t *site) bool { return t.registry == nil })
@@ -168,6 +165,9 @@ func isSecret(repo string) bool { return strings.HasPrefix(repo, "secret/") }
 
 // mayGet is like demands, but allows for a change that is under way.
 func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
+
+// frozen reports whether a freeze may apply to the group. s.mu is held.
+func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.frozen()) }
 
 // covers reports whether a path is that of the group, or of one below it.
 func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
@@ -213,32 +213,31 @@ func (t *site) config(dataDir string) string {
 	switch {
 	case t.registry == nil:
 		line("registry: {type: none}")
+	case g.embedded:
+		line("registry: {type: embedded, listen: %q, data: %s, gc: {interval: 0s, grace: %s}}",
+			t.host.Addr(registryPort), t.registry.(*embedded).dir, embeddedGrace)
 	case g.harbor:
 		line("registry: {type: harbor, url: %q, username: %q, passwordFile: %s/password}",
-			t.registry.URL, t.registry.Username(), t.s.dir)
+			t.fake.URL, t.fake.Username(), t.s.dir)
 	default:
 		line("registry: {type: oci, url: %q, username: fanout, passwordFile: %s/password, names: [%s]}",
-			t.registry.URL, t.s.dir, g.names)
+			t.fake.URL, t.s.dir, g.names)
 	}
-	if t.s.tls {
-		line("tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: sim.example}",
-			filepath.Join(t.s.dir, t.name))
+	if line("holds:\n  duration: %s", cmp.Or(t.s.holds, 168*time.Hour)); g.private {
+		line("  staged: private")
+	}
+	if t.s.secured() {
+		b.WriteString(t.securityConfig())
 	}
 	return b.String()
 }
 
 // start starts all agents, and returns when headquarters reports that all are synced.
 func (s *sim) start() {
-	s.must(os.WriteFile(filepath.Join(s.dir, "password"), []byte(s.sites[0].registry.Password()), 0o600))
-	ca := filepath.Join(s.dir, "ca")
-	if s.tls {
-		s.must(identity.InitCA(ca, "sim.example"))
+	if s.secured() {
+		s.writeKeys()
 	}
 	for _, t := range s.sites {
-		if s.tls {
-			id := identity.ID{Group: t.group.path, Site: t.name}
-			s.must(identity.Issue(ca, id, identity.IssueOptions{OutDir: filepath.Join(s.dir, t.name)}))
-		}
 		t.boot()
 	}
 	s.stageReleases()
@@ -263,6 +262,8 @@ func (t *site) boot() {
 			return p.Env.Dial(ctx, "unix", cfg.Fabric.Socket)
 		}))
 	s.must(err)
+	p.Env.Shrink = s.shrink
+	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
 	options := agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()}
 	a, err := agent.New(cfg, options)
 	for ; errors.Is(err, store.ErrNoSpace) && s.ctx.Err() == nil; a, err = agent.New(cfg, options) {
@@ -278,9 +279,15 @@ func (t *site) boot() {
 	p.began = time.Now()
 	ctx, stop := context.WithCancel(s.ctx)
 	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop
+	publisher := conn
+	if s.secured() && t.group.parent == nil {
+		publisher = t.dialAsPublisher(p)
+	}
+	p.publisher, p.embedded, p.alive = adminv1.NewAdminServiceClient(publisher), a.Embedded, ctx
 	s.background.Go(func() {
 		defer close(p.stopped)
 		defer conn.Close()
+		defer publisher.Close()
 		if err := a.Run(ctx); ctx.Err() == nil && !p.crashed.Load() {
 			s.violated("convergent: the agent of %s has stopped by itself: %v", t.name, err)
 		}
@@ -371,6 +378,9 @@ func ask[Request, Response any](
 	g *group, method func(*process, context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
 ) (resp Response, err error) {
 	for _, t := range g.sites {
+		if t.broken.Load() {
+			continue
+		}
 		ctx, cancel := t.s.call()
 		resp, err = method(t.running(), ctx, req)
 		if cancel(); err == nil {

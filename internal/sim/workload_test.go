@@ -146,7 +146,7 @@ func publishAndLose(s *sim, r *rand.Rand) action {
 }
 
 func unpublish(s *sim, r *rand.Rand) action {
-	undo, after, what := r.IntN(2) == 0, between(r, 0, 20*time.Second), "unpublish %s"
+	undo, after, what := r.IntN(2) == 0 && s.holds == 0, between(r, 0, 20*time.Second), "unpublish %s"
 	if undo {
 		what += ", and undo that after " + after.String()
 	}
@@ -179,7 +179,7 @@ func pin(s *sim, r *rand.Rand) action {
 		img := s.newImage(r, f, layerSize(r))
 		s.pushOrPublish(r, f, img)
 		name := f.repo + "@" + img.top.Digest
-		pinned := s.ref(f.repo + ":" + pinPrefix + strings.TrimPrefix(img.top.Digest, "sha256:"))
+		pinned := s.ref(img.pinName())
 		s.expect(pinned, img.top.Digest, s.groups...)
 		s.until("pin "+name, func() error {
 			_, err := ask(s.hq(), all((*process).Publish), &adminv1.PublishRequest{Ref: name})
@@ -217,7 +217,7 @@ func deleteInRegistry(s *sim, r *rand.Rand) action {
 		defer s.keep(s.current(f))()
 		s.expect(f, "", s.groups...)
 		s.say("%s is deleted at %s", f.name, at[0].name)
-		at[0].registry.SetTag(f.repo, f.tag, "")
+		at[0].registry.deleteTag(f.repo, f.tag)
 		s.settle(f)
 	})
 }
@@ -237,7 +237,7 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool {
-			return t.closed > 0 || t.unsure && f.changes > 0 || t.shows(f) != f.last(s.hq())
+			return t.closed > 0 || t.broken.Load() || t.unsure && f.changes > 0 || t.shows(f) != f.last(s.hq())
 		})
 		if len(at) < n {
 			return fmt.Errorf("only %d of them do", len(at))
@@ -288,8 +288,13 @@ func (s *sim) audience(f *ref) []*group {
 func (s *sim) pushOrPublish(r *rand.Rand, f *ref, img *image) {
 	if r.IntN(3) == 0 {
 		s.publish(r, f, img)
-		return
+	} else {
+		s.push(r, f, img)
 	}
+}
+
+// push pushes an image, and waits until the catalog has it.
+func (s *sim) push(r *rand.Rand, f *ref, img *image) {
 	at, leave := s.enter(r, f, 1)
 	defer leave()
 	s.expect(f, img.top.Digest, s.audience(f)...)
