@@ -30,30 +30,12 @@ test: ## run the tests, without what only test-long runs
 test-race: ## run the tests of agents in memory under the race detector
 	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
 
-# The tests that -short leaves out or shortens, and their packages. internal/archtest compares this with the tests.
-LONG_TESTS = TestBudget_Week TestBudget_Total TestSoak TestLinear TestUpgrade TestUpgrade_Holds \
-	TestLargeLayerThroughThreeTiers TestWebPage TestPackages TestGoInstall \
-	TestPages TestPage_Readers TestAudit \
-	TestTwoMastersAnyOneDown TestLaterPushWins TestNoPushIsLostBetweenTwoMasters TestPublishDuringADelivery \
-	TestResolvedConflictStaysResolved TestLostLoserOfAConflict TestKillsDuringCascade TestDemoKeepsItsState TestInstall_ReadmeOnHosts \
-	TestSubscribeAcrossReleases TestSecuredAcrossReleases \
-	TestRotate_UnderLoad TestLostRegistries TestTwoMastersBehindALoadBalancer TestTwoMastersWithoutAWitness \
-	TestProvinceWithItsCitiesDownDuringTenPushes TestLostMemoryReadsThePastFirst TestFullRaftDiskAlone \
-	TestMembers_GrowAndShrink TestLoopsAreImpossible TestFallbackParentWithAnotherScope TestAgentsDataLost \
-	TestRootThatHangs TestReverseFetchWithCertificates TestLostManifestIsNoDeletion TestScrub \
-	TestMassDeletionWaitsForApproval TestWitnessRootOfAProvince \
-	TestMembers_ReplaceADeadMachine TestPromoteTakesTheNewestPush TestFallbackParents TestSharedStorage \
-	TestRootOfHeadquartersKilledDuringCascade \
-	TestReleaseTrain TestPromote_RootKilledInEachPhase TestPromote_ClockOfARoot TestFullDisk TestFullRaftDisk \
-	TestCrash_EveryOperation TestFaults_EveryOperation \
-	TestCollect_CrashAtEachStep TestCollect_WhileClientsPush TestSuite_Habits TestYearOfRetention \
-	TestRetriesStayAtTheSite
-LONG_PACKAGES = ./integration ./pkg/web ./internal/browser ./pkg/store ./pkg/registry ./pkg/agent
-empty =
+# The name of a test ends in _Long if -short leaves it out or shortens it.
+LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
 .PHONY: test-long
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
-	$(GO) test -run '^($(subst $(empty) $(empty),|,$(strip $(LONG_TESTS))))$$' -timeout 60m -parallel 4 $(LONG_PACKAGES)
+	$(GO) test -run '_Long$$' -vet=off -timeout 60m -parallel 4 $(LONG_PACKAGES)
 	$(GO) test -C deploy/test ./... # modules of their own, which compile Helm and Prometheus
 	$(GO) test -C deploy/prometheus ./...
 
@@ -65,11 +47,11 @@ SEED ?= $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
 DURATION ?= 5m
 .PHONY: soak
 soak: ## a randomised fault run of SEED (default: any) and DURATION=5m, then the checker
-	$(GO) test -run '^TestSoak$$' -count 1 -timeout 120m -v -artifacts ./integration -soak.seed=$(SEED) -soak.duration=$(DURATION)
+	$(GO) test -run '^TestSoak_Long$$' -count 1 -timeout 120m -v -artifacts ./integration -soak.seed=$(SEED) -soak.duration=$(DURATION)
 
 .PHONY: linear
 linear: ## clients at all members of headquarters while its roots are killed, for SEED (default: any) and DURATION=5m, then the history checker
-	$(GO) test -run '^TestLinear$$' -count 1 -timeout 120m -v -artifacts ./integration -linear.seed=$(SEED) -linear.duration=$(DURATION)
+	$(GO) test -run '^TestLinear_Long$$' -count 1 -timeout 120m -v -artifacts ./integration -linear.seed=$(SEED) -linear.duration=$(DURATION)
 
 RUNS ?= 1
 .PHONY: sim

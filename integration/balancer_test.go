@@ -159,9 +159,9 @@ func pushAll(m *masters, clients []*lbClient, what string) {
 	}
 }
 
-// TestTwoMastersBehindALoadBalancer: with deploy/haproxy/haproxy.cfg, each client reaches one master, and all
+// TestTwoMastersBehindALoadBalancer_Long: with deploy/haproxy/haproxy.cfg, each client reaches one master, and all
 // registries become equal. While one agent is down, its clients push to the other master.
-func TestTwoMastersBehindALoadBalancer(t *testing.T) {
+func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

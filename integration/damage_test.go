@@ -116,9 +116,9 @@ func (s *site) alive() {
 	})
 }
 
-// TestFullDisk fills the disk of a province: first so that no blob fits, then so that the raft log doesn't
+// TestFullDisk_Long fills the disk of a province: first so that no blob fits, then so that the raft log doesn't
 // fit either.
-func TestFullDisk(t *testing.T) {
+func TestFullDisk_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -185,9 +185,9 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestFullRaftDisk fills the disk of one of three members of headquarters, once of the root and once of
+// TestFullRaftDisk_Long fills the disk of one of three members of headquarters, once of the root and once of
 // another one.
-func TestFullRaftDisk(t *testing.T) {
+func TestFullRaftDisk_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -230,9 +230,9 @@ func TestFullRaftDisk(t *testing.T) {
 	}
 }
 
-// TestFullRaftDiskAlone fills the disk of a headquarters with one member. What is published meanwhile is not
+// TestFullRaftDiskAlone_Long fills the disk of a headquarters with one member. What is published meanwhile is not
 // acknowledged, and takes effect when there is free space.
-func TestFullRaftDiskAlone(t *testing.T) {
+func TestFullRaftDiskAlone_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

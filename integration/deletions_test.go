@@ -27,9 +27,9 @@ func (s *site) heldDeletions() int {
 	return held
 }
 
-// TestMassDeletionWaitsForApproval: most tags disappear from a registry of headquarters, once while its agent
+// TestMassDeletionWaitsForApproval_Long: most tags disappear from a registry of headquarters, once while its agent
 // runs and once while it is down. Other sites keep them until a person approves the deletions.
-func TestMassDeletionWaitsForApproval(t *testing.T) {
+func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -145,7 +145,7 @@ func TestDemoLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-func TestDemoKeepsItsState(t *testing.T) {
+func TestDemoKeepsItsState_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

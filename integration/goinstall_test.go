@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestGoInstall installs both commands as a user does who has only the address of the repository. A directory takes the
+// TestGoInstall_Long installs both commands as a user does who has only the address of the repository. A directory takes the
 // place of the module proxy. It has the last commit, and the modules that this machine has already.
-func TestGoInstall(t *testing.T) {
+func TestGoInstall_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds both commands again")
 	}

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// TestRootThatHangs: headquarters' root is stopped, but not killed, so it breaks no connection and still
+// TestRootThatHangs_Long: headquarters' root is stopped, but not killed, so it breaks no connection and still
 // accepts new ones. The others elect a new root, and the province, which notices the failure only by
 // silence, continues there.
-func TestRootThatHangs(t *testing.T) {
+func TestRootThatHangs_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

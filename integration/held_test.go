@@ -84,9 +84,9 @@ func TestHeldContentThatIsLost(t *testing.T) {
 	}
 }
 
-// TestLostLoserOfAConflict: the only site with the push that lost a conflict loses its content. verify
+// TestLostLoserOfAConflict_Long: the only site with the push that lost a conflict loses its content. verify
 // reports that, and an event says that no other site has it.
-func TestLostLoserOfAConflict(t *testing.T) {
+func TestLostLoserOfAConflict_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -126,9 +126,9 @@ func (h *host) pulls(ref string) {
 	}
 }
 
-// TestInstall_ReadmeOnHosts follows README.md on separate hosts, with Podman in place of Docker. Its commands make three
+// TestInstall_ReadmeOnHosts_Long follows README.md on separate hosts, with Podman in place of Docker. Its commands make three
 // sites with certificates, roles and signed records. A node then pulls headquarters' names from its own site.
-func TestInstall_ReadmeOnHosts(t *testing.T) {
+func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -174,9 +174,9 @@ type victim struct {
 
 func agentVictim(s *site, why string) victim { return victim{why + " " + s.name, s, s.kill, s.start} }
 
-// TestKillsDuringCascade kills and restarts agents, roots and registries at random moments, while images that
+// TestKillsDuringCascade_Long kills and restarts agents, roots and registries at random moments, while images that
 // were pushed at three registries go down the tree.
-func TestKillsDuringCascade(t *testing.T) {
+func TestKillsDuringCascade_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -18,10 +18,10 @@ func (s *site) signal(sig syscall.Signal) {
 	}
 }
 
-// TestLaterPushWins: a tag is pushed at one master and then at the other. All registries end with the later
+// TestLaterPushWins_Long: a tag is pushed at one master and then at the other. All registries end with the later
 // push, and no conflict is listed. That also holds if the second push comes right after the first was
 // delivered, and if either master couldn't learn about the push at the other.
-func TestLaterPushWins(t *testing.T) {
+func TestLaterPushWins_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

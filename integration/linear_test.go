@@ -29,11 +29,11 @@ var (
 // checkTime bounds the check of one object's history, which takes milliseconds.
 const checkTime = 60 * time.Second
 
-// TestLinear lets clients push, publish, unpublish, undo, resolve conflicts and read at all three members of
+// TestLinear_Long lets clients push, publish, unpublish, undo, resolve conflicts and read at all three members of
 // headquarters, while its root is killed and stopped again and again. Each record and each list of conflicts
 // must change as if one operation had happened after the other. `make linear SEED=… DURATION=…` runs it for
 // longer.
-func TestLinear(t *testing.T) {
+func TestLinear_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -253,7 +253,7 @@ func rootOf(t testing.TB, sites map[string]*site, ask *site) *site {
 	return root
 }
 
-func TestRootOfHeadquartersKilledDuringCascade(t *testing.T) {
+func TestRootOfHeadquartersKilledDuringCascade_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -49,10 +49,10 @@ func raised(t testing.TB, s *site, was string) string {
 	return now
 }
 
-// TestLostRegistries: headquarters propagates deletions. One of its registries is wiped, and later restored
+// TestLostRegistries_Long: headquarters propagates deletions. One of its registries is wiped, and later restored
 // from an old backup. Neither is treated as deletions or pushes: the registry is filled again, and no other
 // site goes back to older content.
-func TestLostRegistries(t *testing.T) {
+func TestLostRegistries_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -226,9 +226,9 @@ func TestLossNoticedByAnother(t *testing.T) {
 	}
 }
 
-// TestLostMemoryReadsThePastFirst: a member without its data first replays the group's history. A tag that
+// TestLostMemoryReadsThePastFirst_Long: a member without its data first replays the group's history. A tag that
 // was deleted in the past and exists again is not deleted meanwhile.
-func TestLostMemoryReadsThePastFirst(t *testing.T) {
+func TestLostMemoryReadsThePastFirst_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -92,3 +92,13 @@ func TestMajorityLostForGood(t *testing.T) {
 		between(t, "from both masters", a.link.down.Load()+b.link.down.Load()-before, 0, 4*chatter)
 	})
 }
+
+// loseData kills an agent and removes its data directory. Its registry has its own process, and is not
+// affected.
+func loseData(s *site) {
+	s.t.Helper()
+	s.kill()
+	if err := os.RemoveAll(s.dir); err != nil {
+		s.t.Fatal(err)
+	}
+}

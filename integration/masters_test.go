@@ -84,96 +84,9 @@ func (m *masters) peace() {
 	}
 }
 
-// TestTwoMastersAnyOneDown: of two masters and a witness, any one process may be down. What is pushed
-// meanwhile is published by a working master. When the process is back, all registries become equal without
-// any command, and no conflict is listed.
-func TestTwoMastersAnyOneDown(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long: make test-long runs it")
-	}
-	t.Parallel()
-	m, sites := startMasters(t, true)
-	const moving, fixed = "app/web:latest", "app/web:fixed"
-	m.push(m.a, moving)
-	m.push(m.a, fixed)
-	m.equal(m.a, m.b, m.gd)
-	for _, tt := range []struct {
-		name  string
-		down  victim
-		whole []*site // masters that work meanwhile
-		deaf  *site   // the master whose agent alone is down
-	}{
-		{"registry-a", victim{"registry", nil, m.a.own.kill, m.a.own.start}, []*site{m.b}, nil},
-		{"registry-b", victim{"registry", nil, m.b.own.kill, m.b.own.start}, []*site{m.a}, nil},
-		{"agent-a", agentVictim(m.a, "agent"), []*site{m.b}, m.a},
-		{"agent-b", agentVictim(m.b, "agent"), []*site{m.a}, m.b},
-		{"witness", agentVictim(m.w, "witness"), []*site{m.a, m.b}, nil},
-	} {
-		for _, root := range []*site{m.a, m.b} {
-			t.Run(tt.name+" down, "+root.name+" was root", func(t *testing.T) {
-				m := &masters{t, m.a, m.b, m.w, m.gd, m.expected}
-				ref := func(tag string) string { return "app/" + tt.name + ":" + tag + "-" + root.name }
-				m.lead(root)
-				told := ""
-				if tt.deaf != nil {
-					// Its registry sends no notifications, so only its agent's sweep can find what is pushed
-					// there.
-					told = tt.deaf.own.Hook
-					tt.deaf.own.tell(t, "")
-				}
-				tt.down.kill()
-				for _, at := range tt.whole {
-					m.push(at, ref("new-at-"+at.name))
-				}
-				m.push(tt.whole[0], moving)
-				m.equal(append([]*site{m.gd}, tt.whole...)...)
-				if tt.deaf != nil {
-					m.push(tt.deaf, ref("unheard"))
-					m.push(tt.deaf, fixed)
-				}
-				if tt.name == "witness" {
-					eventually(t, "doctor says what may still be down", func() error {
-						all, _ := root.doctor()
-						return all[root.name]["quorum"].is("warn", "3 members", m.w.name+" can't be reached now", "while one more is down, nothing is published")
-					})
-				}
-				tt.down.start()
-				m.equal(m.a, m.b, m.gd)
-				if tt.deaf != nil {
-					tt.deaf.own.tell(t, told)
-				}
-				m.peace()
-			})
-		}
-	}
-	eventually(t, "the metrics say how many follow the root, and how far each is", func() error {
-		for _, s := range []*site{m.a, m.b, m.w} {
-			if s.metric("fanout_tree_members_connected") != 3*s.metric("fanout_tree_root") || s.metric("fanout_tree_revision") != m.a.metric("fanout_tree_head_revision") || s.metric("fanout_tree_revision") == 0 {
-				return fmt.Errorf("%s: root %v, %v connected, revision %v of %v", s.name, s.metric("fanout_tree_root"), s.metric("fanout_tree_members_connected"), s.metric("fanout_tree_revision"), m.a.metric("fanout_tree_head_revision"))
-			}
-		}
-		return nil
-	})
-	for _, s := range sites {
-		if s != m.w {
-			for ref, digest := range m.expected {
-				whole(t, s, ref, digest)
-			}
-		}
-	}
-}
-
-// tell restarts the registry with another address for its notifications; empty: none.
-func (r *ownRegistry) tell(t testing.TB, hook string) {
-	t.Helper()
-	r.kill()
-	r.Hook = hook
-	r.start()
-}
-
-// TestTwoMastersWithoutAWitness: a group of two reports which failures it can't survive, and that is true:
+// TestTwoMastersWithoutAWitness_Long: a group of two reports which failures it can't survive, and that is true:
 // while one agent is down, the registries work, but nothing is published.
-func TestTwoMastersWithoutAWitness(t *testing.T) {
+func TestTwoMastersWithoutAWitness_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -119,9 +119,9 @@ func newcomer(t testing.TB, name string, lists ...*site) *site {
 	return s
 }
 
-// TestMembers_GrowAndShrink: headquarters grows from one site to three and shrinks back while a province
+// TestMembers_GrowAndShrink_Long: headquarters grows from one site to three and shrinks back while a province
 // follows. Leadership moves by a command, and when the root is stopped.
-func TestMembers_GrowAndShrink(t *testing.T) {
+func TestMembers_GrowAndShrink_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -248,9 +248,9 @@ func TestMembers_GrowAndShrink(t *testing.T) {
 	}
 }
 
-// TestMembers_ReplaceADeadMachine: a new machine with an empty disk and the same name needs no command. A
+// TestMembers_ReplaceADeadMachine_Long: a new machine with an empty disk and the same name needs no command. A
 // dead one that comes back after its removal can't join.
-func TestMembers_ReplaceADeadMachine(t *testing.T) {
+func TestMembers_ReplaceADeadMachine_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

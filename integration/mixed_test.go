@@ -11,9 +11,9 @@ import (
 	"testing"
 )
 
-// TestSubscribeAcrossReleases: a city subscribes to more, and therefore its province does, too. That works
+// TestSubscribeAcrossReleases_Long: a city subscribes to more, and therefore its province does, too. That works
 // whichever of the three groups runs the first release.
-func TestSubscribeAcrossReleases(t *testing.T) {
+func TestSubscribeAcrossReleases_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -48,9 +48,9 @@ func TestSubscribeAcrossReleases(t *testing.T) {
 	}
 }
 
-// TestSecuredAcrossReleases: with certificates, agents and commands of the first release work with today's. Records
+// TestSecuredAcrossReleases_Long: with certificates, agents and commands of the first release work with today's. Records
 // are signed, which old agents ignore.
-func TestSecuredAcrossReleases(t *testing.T) {
+func TestSecuredAcrossReleases_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

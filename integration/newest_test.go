@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// TestPromoteTakesTheNewestPush: the agents get no notifications, and no sweep runs. Still, promote takes the
+// TestPromoteTakesTheNewestPush_Long: the agents get no notifications, and no sweep runs. Still, promote takes the
 // newest push at any registry of headquarters, or reports why it can't.
-func TestPromoteTakesTheNewestPush(t *testing.T) {
+func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

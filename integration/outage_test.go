@@ -37,9 +37,9 @@ func TestAcknowledgedPublishSurvivesItsOrigin(t *testing.T) {
 	origin.quiet(ref, digest)
 }
 
-// TestProvinceWithItsCitiesDownDuringTenPushes: after its return, the province has all of the images, and
+// TestProvinceWithItsCitiesDownDuringTenPushes_Long: after its return, the province has all of the images, and
 // each blob crossed each link once.
-func TestProvinceWithItsCitiesDownDuringTenPushes(t *testing.T) {
+func TestProvinceWithItsCitiesDownDuringTenPushes_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -88,8 +88,8 @@ func TestProvinceWithItsCitiesDownDuringTenPushes(t *testing.T) {
 	between(t, "from the province's members", province()-within, 4*blobs, framed(4*blobs)+4*chatter)
 }
 
-// TestLargeLayerThroughThreeTiers sends a layer of 512 MiB to a city. No process holds it in memory.
-func TestLargeLayerThroughThreeTiers(t *testing.T) {
+// TestLargeLayerThroughThreeTiers_Long sends a layer of 512 MiB to a city. No process holds it in memory.
+func TestLargeLayerThroughThreeTiers_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

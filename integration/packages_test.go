@@ -24,9 +24,9 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
-// TestPackages builds the packages and installs the one for Debian into an empty directory. Its programs, which find
+// TestPackages_Long builds the packages and installs the one for Debian into an empty directory. Its programs, which find
 // neither Go nor the sources, bring the packaged container image to three sites.
-func TestPackages(t *testing.T) {
+func TestPackages_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds static programs and packages")
 	}

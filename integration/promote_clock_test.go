@@ -83,10 +83,10 @@ func (s *site) wrong(off time.Duration) {
 	}
 }
 
-// TestPromote_ClockOfARoot: the clock of headquarters' root jumps a day ahead in the middle of a wave, and
+// TestPromote_ClockOfARoot_Long: the clock of headquarters' root jumps a day ahead in the middle of a wave, and
 // the clock of the next root is right again. No deadline ends early because of that, and no deadline or soak
 // lasts until the day has passed.
-func TestPromote_ClockOfARoot(t *testing.T) {
+func TestPromote_ClockOfARoot_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

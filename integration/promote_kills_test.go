@@ -71,10 +71,10 @@ func wavesInOrder(r *catalogv1.Rollout) error {
 	return nil
 }
 
-// TestPromote_RootKilledInEachPhase: the root of headquarters is killed during the request for a promotion,
+// TestPromote_RootKilledInEachPhase_Long: the root of headquarters is killed during the request for a promotion,
 // and then in every phase in which a rollout can be. Each time the rollout continues where it was, no wave
 // starts early, and the result is as planned.
-func TestPromote_RootKilledInEachPhase(t *testing.T) {
+func TestPromote_RootKilledInEachPhase_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -35,9 +35,9 @@ func wipe(t testing.TB, sites ...*site) {
 	}
 }
 
-// TestReverseFetchWithCertificates: all three members of headquarters lose their registries. One of them has
+// TestReverseFetchWithCertificates_Long: all three members of headquarters lose their registries. One of them has
 // connections to the groups below, and the others get the content through it.
-func TestReverseFetchWithCertificates(t *testing.T) {
+func TestReverseFetchWithCertificates_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -52,9 +52,9 @@ func (s *site) intact(digest string) error {
 	return nil
 }
 
-// TestLostManifestIsNoDeletion: headquarters propagates deletions, and one of its registries loses the
+// TestLostManifestIsNoDeletion_Long: headquarters propagates deletions, and one of its registries loses the
 // manifest of a tag. That is damage, so nothing is deleted anywhere.
-func TestLostManifestIsNoDeletion(t *testing.T) {
+func TestLostManifestIsNoDeletion_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
@@ -82,9 +82,9 @@ func TestLostManifestIsNoDeletion(t *testing.T) {
 	eventually(t, "a deletion travels", func() error { return gone(t, sites["gd-a"], "app/web:1") })
 }
 
-// TestScrub: content that was damaged or lost without the registry's knowledge is repaired automatically in a
+// TestScrub_Long: content that was damaged or lost without the registry's knowledge is repaired automatically in a
 // city, in a province and at headquarters, and an event reports it.
-func TestScrub(t *testing.T) {
+func TestScrub_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

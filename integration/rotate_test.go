@@ -125,9 +125,9 @@ func (r *rotation) knows(site string, version uint64) error {
 	return err
 }
 
-// TestRotate_UnderLoad: pushes and a large transfer go on while all sites change to a new authority and a new signing
+// TestRotate_UnderLoad_Long: pushes and a large transfer go on while all sites change to a new authority and a new signing
 // key, and drop the old ones. Each image arrives everywhere, and the large one is not sent again.
-func TestRotate_UnderLoad(t *testing.T) {
+func TestRotate_UnderLoad_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -31,9 +31,9 @@ func (s *site) received() float64 {
 	return upstream + member
 }
 
-// TestSharedStorage: two registries share a storage. One of them fetches each blob once, and the other one
+// TestSharedStorage_Long: two registries share a storage. One of them fetches each blob once, and the other one
 // finds it there. The same holds for a deletion, its undoing and a repair.
-func TestSharedStorage(t *testing.T) {
+func TestSharedStorage_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

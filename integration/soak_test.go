@@ -23,11 +23,11 @@ var (
 // calmTime bounds the time from the end of the last fault until every registry has everything.
 const calmTime = 90 * time.Second
 
-// TestSoak makes random changes and faults: clients push, retag and delete at all registries of headquarters,
+// TestSoak_Long makes random changes and faults: clients push, retag and delete at all registries of headquarters,
 // while agents and registries are killed, stopped and wiped, links are cut and slowed down, and disks are
 // filled. Then the faults end, and everything is checked. `make soak SEED=… DURATION=…` runs it for longer.
 // The same seed gives the same schedule, but its timing depends on the machine.
-func TestSoak(t *testing.T) {
+func TestSoak_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

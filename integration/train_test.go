@@ -86,11 +86,11 @@ spec: {version: %q, refs: [prod/web, prod/api, prod/worker], as: live, plan: tra
 `, version)))
 }
 
-// TestReleaseTrain: three services move together through nine sites. The first release is bad and goes back from the
+// TestReleaseTrain_Long: three services move together through nine sites. The first release is bad and goes back from the
 // canary. The next one waits for its approval while a hotfix of one service overtakes it, a province fails and another
 // one joins. Then a second hotfix of that service starts in one province, and the release goes on. At last the second hotfix
 // goes back. A reader of all registries never sees a tag before its wave, and no step back but that of the rollback.
-func TestReleaseTrain(t *testing.T) {
+func TestReleaseTrain_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestUpgrade_Holds: a tree of release 0.2.0 holds a deleted image and the one before a rollout. Its members are
+// TestUpgrade_Holds_Long: a tree of release 0.2.0 holds a deleted image and the one before a rollout. Its members are
 // upgraded one at a time. The holds move, and an undo and a rollback need no transfer.
-func TestUpgrade_Holds(t *testing.T) {
+func TestUpgrade_Holds_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

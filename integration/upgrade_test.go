@@ -84,10 +84,10 @@ spec:
 `
 )
 
-// TestUpgrade fills a small tree with an old release, and upgrades its members one by one, from the top and
+// TestUpgrade_Long fills a small tree with an old release, and upgrades its members one by one, from the top and
 // from the bottom, while pushes continue. Nothing is lost, and the commands of both releases work with the
 // agents of both.
-func TestUpgrade(t *testing.T) {
+func TestUpgrade_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

@@ -111,10 +111,10 @@ func pace(sites map[string]*site, limit rate.Limit) {
 	}
 }
 
-// TestWebPage opens every page in Chromium during deliveries and a rollout, in two widths, both themes and
+// TestWebPage_Long opens every page in Chromium during deliveries and a rollout, in two widths, both themes and
 // both languages. The browser reports no errors, everything is readable and accessible, and the page follows
 // what the agent knows. Then headquarters is down, and a province's own agent shows its subtree.
-func TestWebPage(t *testing.T) {
+func TestWebPage_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

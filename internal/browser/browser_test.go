@@ -23,8 +23,8 @@ const faults = `<!doctype html><html><head><title></title></head><body>
 // sound is a page without problems.
 const sound = `<!doctype html><html lang="en"><head><title>sound</title><link rel="icon" href="data:,"></head><body style="background: #fff"><main><h1>Words</h1><button aria-label="go">x</button><p style="color: #555">plain</p></main></body></html>`
 
-// TestAudit: all problems are found, and none on a page without problems.
-func TestAudit(t *testing.T) {
+// TestAudit_Long: all problems are found, and none on a page without problems.
+func TestAudit_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

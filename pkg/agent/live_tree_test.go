@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -26,7 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// live is a running agent.
+// live is a running agent, seen from inside.
 type live struct {
 	*Agent
 	t   testing.TB
@@ -108,30 +107,25 @@ func runTree(t testing.TB, gates map[string]*gate, groups ...string) map[string]
 
 // runTreeWith is runTree with further lines in the configuration of some groups.
 func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, groups ...string) map[string]*live {
-	out := map[string]*live{}
-	fabric := map[string]string{}
+	var specs []spec
 	for i, group := range groups {
-		site, dir := fmt.Sprintf("s%d", i), t.TempDir()
-		fabric[group] = freeAddr(t)
-		raft, reg := freeAddr(t), freeAddr(t)
-		b := &strings.Builder{}
-		fmt.Fprintf(b, "site: %s\ngroup: %s\ndataDir: %s\nraft: {listen: %q, members: {%s: %q}}\n", site, group, filepath.Join(dir, "data"), raft, site, raft)
-		fmt.Fprintf(b, "fabric:\n  listen: %q\n  socket: %s\n", fabric[group], socket(t))
-		if j := strings.LastIndexByte(group, '/'); j > 0 {
-			fmt.Fprintf(b, "  parents: [%q]\n", fabric[group[:j]])
-		}
-		fmt.Fprintf(b, "http: {listen: %q}\n", freeAddr(t))
+		sp := spec{name: fmt.Sprint("s", i), group: group, atHome: true, extra: lines[group] + "\n"}
+		sp.prepare = func(a *Agent) { a.publisher.Webhooks.Accept(time.Now()) } // as if each registry sent notifications
 		if g := gates[group]; g != nil {
-			fmt.Fprintf(b, "registry: %s\n", cmp.Or(g.config, fmt.Sprintf("{type: oci, url: %q}", g.url)))
-			reg = strings.TrimPrefix(g.url, "http://")
-		} else {
-			fmt.Fprintf(b, "registry: {type: embedded, listen: %q%s}\n", reg, map[bool]string{true: ", gc: {interval: 200ms, grace: 3s}"}[group != "hq"])
+			sp.extra += fmt.Sprintf("registry: %s\n", cmp.Or(g.config, fmt.Sprintf("{type: oci, url: %q}", g.url)))
+		} else if group != "hq" {
+			sp.keys = ", gc: {interval: 200ms, grace: 3s}"
 		}
-		b.WriteString(lines[group])
-		a := newAgent(t, parseConfig(t, b.String()))
-		a.publisher.Webhooks.Accept(time.Now()) // as if each registry sent notifications
-		run(t, a)
-		out[group] = &live{Agent: a, t: t, reg: reg}
+		specs = append(specs, sp)
+	}
+	sites, out := lay(t, specs...), map[string]*live{}
+	for _, sp := range specs {
+		s := sites[sp.name]
+		s.start()
+		out[s.group] = &live{Agent: s.agent, t: t, reg: s.addr(5000)}
+		if g := gates[s.group]; g != nil {
+			out[s.group].reg = strings.TrimPrefix(g.url, "http://")
+		}
 	}
 	for _, group := range groups {
 		until(t, group+" has a catalog", func() bool { return out[group].Node.Catalog().Position().GetEpoch() != "" })

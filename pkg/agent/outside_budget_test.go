@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -54,13 +54,13 @@ func keepsRate(t *testing.T, when string, way *world.Way, d time.Duration, want 
 	}
 }
 
-// TestBudget_Week follows a schedule through a week in which the clocks are put forward and the carrier changes. The
+// TestBudget_Week_Long follows a schedule through a week in which the clocks are put forward and the carrier changes. The
 // agents run only around each edge, since a week of raft's heartbeats would take far too much processor time.
-func TestBudget_Week(t *testing.T) {
+func TestBudget_Week_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it moves 80 MiB")
 	}
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const capacity = 2e6
 		time.Sleep(time.Until(time.Date(2000, 3, 23, 0, 0, 0, 0, time.UTC))) // Thursday; summer time begins on Sunday
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"})
@@ -124,12 +124,12 @@ func changeCarrier(t *testing.T, sites map[string]*site, way *world.Way, rate fl
 	keepsRate(t, "to the new carrier", own, 10*time.Second, rate)
 }
 
-// TestBudget_Total: two members of a parent share the total for its children.
-func TestBudget_Total(t *testing.T) {
+// TestBudget_Total_Long: two members of a parent share the total for its children.
+func TestBudget_Total_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("four agents move 11 MiB")
 	}
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"},
 			spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: [a/**]}\n"},
 			spec{name: "hn", group: "hq/hn", extra: "subscribe: {repositories: [b/**]}\n"})
@@ -157,7 +157,7 @@ func TestBudget_Total(t *testing.T) {
 // TestBudget_UrgentAfterStop: when urgent content may pass a stop further up, a city finds that out soon, among many
 // images that still wait.
 func TestBudget_UrgentAfterStop(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq, gd, sz := sites["hq"], sites["gd"], sites["sz"]
 		hq.applyBudget("{groups: [hq/gd], link: [{rate: 0}]}", gd)
@@ -180,7 +180,7 @@ func TestBudget_UrgentAfterStop(t *testing.T) {
 // TestBudget_Stop: a stop further up is explained, fails no rollout, and can be overridden without headquarters.
 // Rollbacks and urgent content pass it.
 func TestBudget_Stop(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "labels: {link: metered}\n"},
 			spec{name: "sz", group: "hq/gd/sz"})
 		hq, gd, sz, ctx := sites["hq"], sites["gd"], sites["sz"], t.Context()

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -45,7 +45,7 @@ func (s *site) powerCut(size int64, files ...string) {
 func TestDamage_NewImage(t *testing.T) {
 	for name, ref := range map[string]string{"found": "app/web:2", "uploaded": "app/api:1"} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 				hq, gd, base := sites["hq"], sites["gd"], registrytest.Bytes(1, 5000)
 				hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
@@ -58,7 +58,7 @@ func TestDamage_NewImage(t *testing.T) {
 
 // Another registry keeps its damaged file, so the image waits for a person. The city below gets it all the same.
 func TestDamage_ForeignRegistry(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/gd/sz"},
 			spec{name: "gd", group: "hq/gd", own: true})
 		hq, gd, sz, base := sites["hq"], sites["gd"], sites["sz"], registrytest.Bytes(1, 64<<10)
@@ -79,7 +79,7 @@ func TestDamage_ForeignRegistry(t *testing.T) {
 
 // One repair makes the embedded registry whole, however many files of an image are empty.
 func TestDamage_Repair(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq, gd := sites["hq"], sites["gd"]
 		var all []string

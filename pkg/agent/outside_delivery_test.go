@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -20,7 +20,7 @@ import (
 // TestManifestsComeThroughTheCarrier: some manifests don't come with their record, here because one is too
 // large for it. All members of a province request them at once. If the carrier doesn't have them yet, the
 // request waits until it does. Nothing fails, and each manifest crosses the link to headquarters once.
-func TestManifestsComeThroughTheCarrier(t *testing.T) { outside(t, testManifestsComeThroughTheCarrier) }
+func TestManifestsComeThroughTheCarrier(t *testing.T) { inWorld(t, testManifestsComeThroughTheCarrier) }
 
 func testManifestsComeThroughTheCarrier(t *testing.T) {
 	const group, size = "hq/gd", 700 << 10 // pkg/tree sends at most half a MiB with a record
@@ -50,7 +50,7 @@ func testManifestsComeThroughTheCarrier(t *testing.T) {
 
 // TestLayerIsAManifest: an artifact whose layer has the bytes of a manifest arrives like any other, in the
 // repository of that manifest too.
-func TestLayerIsAManifest(t *testing.T) { outside(t, testLayerIsAManifest) }
+func TestLayerIsAManifest(t *testing.T) { inWorld(t, testLayerIsAManifest) }
 
 func testLayerIsAManifest(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
@@ -70,7 +70,7 @@ func testLayerIsAManifest(t *testing.T) {
 }
 
 // TestMetricsTell: after a push was delivered, the agents' metrics show that, and over which link it came.
-func TestMetricsTell(t *testing.T) { outside(t, testMetricsTell) }
+func TestMetricsTell(t *testing.T) { inWorld(t, testMetricsTell) }
 
 func testMetricsTell(t *testing.T) {
 	began := float64(time.Now().Unix())
@@ -135,7 +135,7 @@ func testMetricsTell(t *testing.T) {
 // TestMemberWithAnotherFileIsDegraded: settings on which the members of a group must agree are replicated,
 // and a member with other settings is reported.
 func TestMemberWithAnotherFileIsDegraded(t *testing.T) {
-	outside(t, testMemberWithAnotherFileIsDegraded)
+	inWorld(t, testMemberWithAnotherFileIsDegraded)
 }
 
 func testMemberWithAnotherFileIsDegraded(t *testing.T) {
@@ -161,7 +161,7 @@ func received(sites ...*site) (n float64) {
 
 // TestStaged_OtherRegistries: staged content, its promotion and its rollback work if two members share a
 // storage, and if the registry has its own process.
-func TestStaged_OtherRegistries(t *testing.T) { outside(t, testStagedOtherRegistries) }
+func TestStaged_OtherRegistries(t *testing.T) { inWorld(t, testStagedOtherRegistries) }
 
 func testStagedOtherRegistries(t *testing.T) {
 	keys := sharing(t)
@@ -209,7 +209,7 @@ func testStagedOtherRegistries(t *testing.T) {
 
 // TestSharedStorage_Headquarters: both members notice a push to their shared storage. The result is one
 // revision, no conflict, and one copy.
-func TestSharedStorage_Headquarters(t *testing.T) { outside(t, testSharedStorageHeadquarters) }
+func TestSharedStorage_Headquarters(t *testing.T) { inWorld(t, testSharedStorageHeadquarters) }
 
 func testSharedStorageHeadquarters(t *testing.T) {
 	keys := sharing(t)

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"bytes"
@@ -77,7 +77,7 @@ const (
 
 // TestDelta: an update crosses each link as one delta, which headquarters makes once. A city without deltas gets the whole
 // layer from its province, and one that has missed versions gets one delta.
-func TestDelta(t *testing.T) { outside(t, testDelta) }
+func TestDelta(t *testing.T) { inWorld(t, testDelta) }
 
 func testDelta(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
@@ -139,7 +139,7 @@ func TestDelta_Decision(t *testing.T) {
 		"larger than the spool": {city: "limits: {spool: 1MiB}\n", rebuilt: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: c.province},
 					spec{name: "sz", group: "hq/gd/sz", extra: c.city})
 				hq, sz := sites["hq"], sites["sz"]
@@ -162,7 +162,7 @@ func TestDelta_Decision(t *testing.T) {
 }
 
 // TestDelta_UnlikeStart: if the start of a layer promises nothing, the layer travels only until the delta is made.
-func TestDelta_UnlikeStart(t *testing.T) { outside(t, testDeltaUnlikeStart) }
+func TestDelta_UnlikeStart(t *testing.T) { inWorld(t, testDeltaUnlikeStart) }
 
 func testDeltaUnlikeStart(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
@@ -178,7 +178,7 @@ func testDeltaUnlikeStart(t *testing.T) {
 }
 
 // TestDelta_ParentAway: a city gets a layer that only the spool of its province has, while headquarters is away.
-func TestDelta_ParentAway(t *testing.T) { outside(t, testDeltaParentAway) }
+func TestDelta_ParentAway(t *testing.T) { inWorld(t, testDeltaParentAway) }
 
 func testDeltaParentAway(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: witness},
@@ -195,7 +195,7 @@ func testDeltaParentAway(t *testing.T) {
 }
 
 // TestDelta_PinsAndPurge: a pinned image is a base, and a purge removes the deltas to its layers from the spools.
-func TestDelta_PinsAndPurge(t *testing.T) { outside(t, testDeltaPinsAndPurge) }
+func TestDelta_PinsAndPurge(t *testing.T) { inWorld(t, testDeltaPinsAndPurge) }
 
 func testDeltaPinsAndPurge(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "delta: always\n"})
@@ -222,7 +222,7 @@ func testDeltaPinsAndPurge(t *testing.T) {
 func TestDelta_SlowEnds(t *testing.T) {
 	for _, slow := range []string{"hq", "gd"} {
 		t.Run(slow, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", fake: true})
 				hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, mib)
 				hq.thin("hq", "hq/gd")
@@ -291,7 +291,7 @@ func TestDelta_Faults(t *testing.T) {
 		"headquarters crashes": {during: func(hq, _ *site) { hq.kill(); hq.start() }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				const always = "delta: always\n"
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: always},
 					spec{name: "sz", group: "hq/gd/sz", extra: always})
@@ -320,7 +320,7 @@ func TestDelta_Faults(t *testing.T) {
 }
 
 // TestDelta_Reach: a site gets no delta from or to a blob of another repository, and no other blob in place of a delta.
-func TestDelta_Reach(t *testing.T) { outside(t, testDeltaReach) }
+func TestDelta_Reach(t *testing.T) { inWorld(t, testDeltaReach) }
 
 func testDeltaReach(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: [app/**]}\n"})

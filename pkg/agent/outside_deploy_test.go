@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -60,7 +60,7 @@ func (s *shop) delay(name string) {
 }
 
 // release promotes new versions of the artifact and of some images as live.
-func (s *shop) release(names ...string) (p promotion) {
+func (s *shop) release(names ...string) (p startedRollout) {
 	s.delay("web")
 	s.version++
 	var refs []string
@@ -74,14 +74,14 @@ func (s *shop) release(names ...string) (p promotion) {
 	}
 	eventually(s.hq.t, "the start", func() error {
 		got, err := s.hq.admin.StartRollout(s.hq.t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "live"})
-		p = promotion{s.hq, got.GetRollout().GetId()}
+		p = startedRollout{s.hq, got.GetRollout().GetId()}
 		return err
 	})
 	return p
 }
 
 // released is release, and waits for its end.
-func (s *shop) released() promotion {
+func (s *shop) released() startedRollout {
 	s.hq.t.Helper()
 	p := s.release("web")
 	s.expect("web", "deploy")
@@ -89,12 +89,12 @@ func (s *shop) released() promotion {
 	return p
 }
 
-func (s *shop) rollBack(p promotion) {
+func (s *shop) rollBack(p startedRollout) {
 	s.delay("deploy")
 	p.steer("rollback")
 }
 
-func (p promotion) ends(phase string) {
+func (p startedRollout) ends(phase string) {
 	p.hq.t.Helper()
 	eventually(p.hq.t, "the end", func() error { return says(p.document().Phase, phase) })
 }
@@ -129,7 +129,7 @@ func TestDeployOrder(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]func(*shop){
 		"two releases and back": func(s *shop) {
-			for _, p := range slices.Backward([]promotion{s.released(), s.released()}) {
+			for _, p := range slices.Backward([]startedRollout{s.released(), s.released()}) {
 				s.rollBack(p)
 				s.expect("deploy", "web")
 			}
@@ -152,7 +152,7 @@ func TestDeployOrder(t *testing.T) {
 				s.away(endSecond)
 				s.expect(second)
 			}
-			var p promotion
+			var p startedRollout
 			stepwise("web", "deploy", func() { p = s.release("web") })
 			stepwise("deploy", "web", func() { s.rollBack(p) })
 		},
@@ -172,12 +172,12 @@ func TestDeployOrder(t *testing.T) {
 		},
 		"away for rollbacks": func(s *shop) {
 			first, second := s.released(), s.released()
-			for _, p := range []promotion{second, first} {
+			for _, p := range []startedRollout{second, first} {
 				s.away(func() { s.rollBack(p); p.ends("rolled-back") })
 				s.expect("deploy", "web")
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) { outside(t, func(t *testing.T) { test(newShop(t)) }) })
+		t.Run(name, func(t *testing.T) { inWorld(t, func(t *testing.T) { test(newShop(t)) }) })
 	}
 }

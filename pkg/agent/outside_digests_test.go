@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"slices"
@@ -13,7 +13,7 @@ import (
 
 // TestTagWithDigest: TAG@DIGEST means the tag, if it has that digest. No command drops one of the two.
 func TestTagWithDigest(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "a", group: "hq"}, spec{name: "b", group: "hq"}, spec{name: "p", group: "hq/p"})
 		a, b, p := sites["a"], sites["b"], sites["p"]
 		other := a.push("app/web:1", image(100, 1))
@@ -68,7 +68,7 @@ func TestTagWithDigest(t *testing.T) {
 
 // TestPins_UnderOtherNames: a node reports the name under which it first pulled an image, so the digest counts.
 func TestPins_UnderOtherNames(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq := start(t, spec{name: "hq", group: "hq"})["hq"]
 		web, part := image(100, 1), image(100, 1)
 		for _, ref := range []string{"dev/web:1", "prod/web:1"} {

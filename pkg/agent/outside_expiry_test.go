@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -50,7 +50,7 @@ func (s *site) record(ref, want string) {
 }
 
 func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t,
 			spec{name: "a", group: "hq", fake: true, extra: quickSweeps},
 			spec{name: "b", group: "hq", fake: true, extra: quickSweeps},
@@ -100,7 +100,7 @@ func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
 }
 
 func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t,
 			spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
 			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps})
@@ -137,7 +137,7 @@ func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
 }
 
 func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const quick = quickSweeps + "holds: {duration: 1m}\n"
 		sites := start(t,
 			spec{name: "hq", group: "hq", fake: true, extra: quick},
@@ -191,7 +191,7 @@ func (s *site) warnings(reason string) int {
 // A site warns when its newest image goes, also if that has expired. A promotion onto an expired tag does not bring the old
 // image back, and does not wait for it. Only a rollback needs it.
 func TestExpiry_OfTheNewestImage(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
 			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps},
 			spec{name: "q", group: "hq/q", fake: true, extra: quickSweeps})

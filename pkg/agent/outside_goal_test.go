@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"testing"
@@ -22,7 +22,7 @@ func (s *site) awaits(ref string, goal *adminv1.WaitGoal, met bool, ready, offli
 	}
 }
 
-func TestPublishGoal(t *testing.T) { outside(t, testPublishGoal) }
+func TestPublishGoal(t *testing.T) { inWorld(t, testPublishGoal) }
 
 func testPublishGoal(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hn-a", group: "hq/hn"},

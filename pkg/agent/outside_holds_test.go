@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"encoding/json"
@@ -89,7 +89,7 @@ func (s *site) checkOfHolds() string {
 
 // TestHolds_Staged: private staged content can't be pulled, reaches a city, and counts against the team's quota only when
 // its tag is about to move. A rollback needs no transfer after a garbage collection.
-func TestHolds_Staged(t *testing.T) { outside(t, testHoldsStaged) }
+func TestHolds_Staged(t *testing.T) { inWorld(t, testHoldsStaged) }
 
 func testHoldsStaged(t *testing.T) {
 	hq, gd, all := withHarborBelow(t, "holds: {staged: private}\n", spec{name: "sz-a", group: "hq/gd/sz"})
@@ -129,7 +129,7 @@ func testHoldsStaged(t *testing.T) {
 
 // TestHolds_Move: holds stay in the team's repository while they can't be private, and doctor and why say so. Then they move
 // with their referrers, serve an undo, and go with their manifests at the end of their time.
-func TestHolds_Move(t *testing.T) { outside(t, testHoldsMove) }
+func TestHolds_Move(t *testing.T) { inWorld(t, testHoldsMove) }
 
 func testHoldsMove(t *testing.T) {
 	hq, gd, _ := withHarborBelow(t, "holds: {duration: 10m}\n")
@@ -191,7 +191,7 @@ func testHoldsMove(t *testing.T) {
 }
 
 // TestHolds_QuotaAtAWave: when a later wave opens, the quota has room for only one of two images. No tag moves.
-func TestHolds_QuotaAtAWave(t *testing.T) { outside(t, testHoldsQuotaAtAWave) }
+func TestHolds_QuotaAtAWave(t *testing.T) { inWorld(t, testHoldsQuotaAtAWave) }
 
 func testHoldsQuotaAtAWave(t *testing.T) {
 	hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
@@ -206,7 +206,7 @@ func testHoldsQuotaAtAWave(t *testing.T) {
 		Plan: []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: plan}, spec: {waves: [{name: first, groups: [hq]},
   {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
 	must(t, err)
-	p := promotion{hq, started.GetRollout().GetId()}
+	p := startedRollout{hq, started.GetRollout().GetId()}
 	p.in("awaiting-approval", 1)
 	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
 	p.steer("approve")
@@ -230,7 +230,7 @@ func TestHolds_FailClosed(t *testing.T) {
 		"is public":               {Metadata: map[string]string{"public": "true"}},
 	} {
 		t.Run(words, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
 				hq.quiet(heldRef, hq.push(heldRef, image(1000, 1)))
 				gd.faulty.SetProject("fanout", project)
@@ -255,7 +255,7 @@ func TestHolds_FailClosed(t *testing.T) {
 
 // A registry without mounts can't keep anything private. It still takes part in rollouts, and doctor says what that means.
 func TestHolds_NeverPrivate(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
 		gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = true })
 		hq.stage()

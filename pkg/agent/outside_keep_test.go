@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ import (
 )
 
 // TestSiteShowsOnlySelectedTags: a filter limits a site and not the one below it. Headquarters knows that.
-func TestSiteShowsOnlySelectedTags(t *testing.T) { outside(t, testSiteShowsOnlySelectedTags) }
+func TestSiteShowsOnlySelectedTags(t *testing.T) { inWorld(t, testSiteShowsOnlySelectedTags) }
 
 func testSiteShowsOnlySelectedTags(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/gd/sz"},
@@ -40,7 +40,7 @@ func testSiteShowsOnlySelectedTags(t *testing.T) {
 
 // TestSignatureStaysUntilItsImageGoes: the signature of a child follows its index. It leaves when the tag has moved.
 func TestSignatureStaysUntilItsImageGoes(t *testing.T) {
-	outside(t, testSignatureStaysUntilItsImageGoes)
+	inWorld(t, testSignatureStaysUntilItsImageGoes)
 }
 
 func testSignatureStaysUntilItsImageGoes(t *testing.T) {
@@ -83,7 +83,7 @@ func (s *site) holds(records int) {
 }
 
 // TestCityHoldsOnlyWhatItKeeps: records leave when every member has removed their tags, and return when they are needed.
-func TestCityHoldsOnlyWhatItKeeps(t *testing.T) { outside(t, testCityHoldsOnlyWhatItKeeps) }
+func TestCityHoldsOnlyWhatItKeeps(t *testing.T) { inWorld(t, testCityHoldsOnlyWhatItKeeps) }
 
 func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 	const keep = "subscribe: {keep: 2}\n"
@@ -145,7 +145,7 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 }
 
 // TestKeepAfterSubscribingAgain: tags from before a repository left the subscription count for keep when it returns.
-func TestKeepAfterSubscribingAgain(t *testing.T) { outside(t, testKeepAfterSubscribingAgain) }
+func TestKeepAfterSubscribingAgain(t *testing.T) { inWorld(t, testKeepAfterSubscribingAgain) }
 
 func testKeepAfterSubscribingAgain(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"},

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -18,7 +18,7 @@ import (
 
 // TestLinkFigures: the backlog of a group has each blob once, in its class. The bytes are those of the network, also
 // after a change of the carrier and a restart.
-func TestLinkFigures(t *testing.T) { outside(t, testLinkFigures) }
+func TestLinkFigures(t *testing.T) { inWorld(t, testLinkFigures) }
 
 func testLinkFigures(t *testing.T) {
 	const limit = "limits: {download: 2Mbps}\n"
@@ -114,7 +114,7 @@ func testLinkFigures(t *testing.T) {
 
 // TestLinkEstimate: the estimate of a city follows the budget of its province, as far as the province lacks the content.
 func TestLinkEstimate(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"},
 			spec{name: "sz", group: "hq/gd/sz", extra: "limits: {download: 100Mbps}\n"})
 		hq := sites["hq"]

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -10,7 +10,7 @@ import (
 )
 
 // TestPull_WhyMissing: the error of a pull says why the site lacks the tag, and nothing else.
-func TestPull_WhyMissing(t *testing.T) { outside(t, testPullWhyMissing) }
+func TestPull_WhyMissing(t *testing.T) { inWorld(t, testPullWhyMissing) }
 
 func testPullWhyMissing(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd",

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 // A site that was away, and one that was wiped, put the tags oldest first, although the newer images are smaller. A
 // fresh push does not wait long. The newest image comes back when a rule deletes it.
 func TestTagsArePutOldestFirst(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"},
 			spec{name: "gd-a", group: "hq/gd", fake: true, extra: "drift: {deleted: accept}\nsweep: {interval: 20s}\n"})
 		hq, gd := sites["hq-a"], sites["gd-a"]

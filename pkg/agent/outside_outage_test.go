@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -15,7 +15,7 @@ import (
 
 // TestRegistryThatIsBackIsUsedAtOnce: when a registry works again, what failed is delivered at once, not at
 // its next attempt.
-func TestRegistryThatIsBackIsUsedAtOnce(t *testing.T) { outside(t, testRegistryThatIsBackIsUsedAtOnce) }
+func TestRegistryThatIsBackIsUsedAtOnce(t *testing.T) { inWorld(t, testRegistryThatIsBackIsUsedAtOnce) }
 
 func testRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", own: true})
@@ -42,7 +42,7 @@ func testRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
 // TestPushBeforeARegistrysDeathIsFound: a registry acknowledged a push, but stopped before it reported it.
 // The push is published when the registry is back.
 func TestPushBeforeARegistrysDeathIsFound(t *testing.T) {
-	outside(t, testPushBeforeARegistrysDeathIsFound)
+	inWorld(t, testPushBeforeARegistrysDeathIsFound)
 }
 
 func testPushBeforeARegistrysDeathIsFound(t *testing.T) {
@@ -60,7 +60,7 @@ func testPushBeforeARegistrysDeathIsFound(t *testing.T) {
 // TestPushToASiteWithoutACatalogIsFound: an agent learns about a push before it has read its catalog. It
 // publishes the push afterwards.
 func TestPushToASiteWithoutACatalogIsFound(t *testing.T) {
-	outside(t, testPushToASiteWithoutACatalogIsFound)
+	inWorld(t, testPushToASiteWithoutACatalogIsFound)
 }
 
 func testPushToASiteWithoutACatalogIsFound(t *testing.T) {
@@ -80,7 +80,7 @@ func testPushToASiteWithoutACatalogIsFound(t *testing.T) {
 // tag was deleted at one of them and pushed at the other, the push wins. If it was not pushed, it is deleted
 // at both.
 func TestDeletedAtOneEndPushedAtTheOther(t *testing.T) {
-	outside(t, testDeletedAtOneEndPushedAtTheOther)
+	inWorld(t, testDeletedAtOneEndPushedAtTheOther)
 }
 
 func testDeletedAtOneEndPushedAtTheOther(t *testing.T) {
@@ -130,7 +130,7 @@ func (s *site) hasNoConflicts() {
 // TestReverseFetch: headquarters and a province lose their registries, and only a city still has what was
 // published. The content comes back through the connections that the groups below keep open, although
 // headquarters can't connect to them.
-func TestReverseFetch(t *testing.T) { outside(t, testReverseFetch) }
+func TestReverseFetch(t *testing.T) { inWorld(t, testReverseFetch) }
 
 func testReverseFetch(t *testing.T) {
 	sites := start(t,
@@ -168,7 +168,7 @@ func testReverseFetch(t *testing.T) {
 
 // TestOnlyAtADeadSite: an image was published with one copy, and then the site with that copy failed. This is
 // reported, until the site is back.
-func TestOnlyAtADeadSite(t *testing.T) { outside(t, testOnlyAtADeadSite) }
+func TestOnlyAtADeadSite(t *testing.T) { inWorld(t, testOnlyAtADeadSite) }
 
 func testOnlyAtADeadSite(t *testing.T) {
 	sites := start(t,

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -94,7 +94,7 @@ func (s *site) hasPins(digests ...string) {
 }
 
 func TestPins_Life(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "a", group: "hq", extra: "publish: {deletes: propagate}\n"},
 			spec{name: "b", group: "hq", extra: "publish: {deletes: propagate}\n"},
 			spec{name: "p", group: "hq/p", extra: "drift: {deleted: accept}\n", keys: `, names: [{match: "team/**", as: "mirror/**"}]`},
@@ -161,12 +161,12 @@ func TestPins_Life(t *testing.T) {
 }
 
 func TestPins_Staged(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "p", group: "hq/p"}, spec{name: "q", group: "hq/q"})
 		hq, p, q := sites["hq"], sites["p"], sites["q"]
 		hq.stage()
 		const all = `{name: all, groups: ["**"]}`
-		promote := func(wave string) (string, promotion) {
+		promote := func(wave string) (string, startedRollout) {
 			digest := hq.push("prod/web:live", image(100, 1))
 			r := hq.promote("prod/web:live@"+digest, "", wave)
 			r.in("succeeded", 1)
@@ -209,7 +209,7 @@ func TestPins_Staged(t *testing.T) {
 }
 
 func TestPins_FromBelow(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", own: true}, spec{name: "p", group: "hq/p", own: true})
 		hq, p := sites["hq"], sites["p"]
 		old := hq.push("team/app:1", image(1000, 2))
@@ -227,7 +227,7 @@ func TestPins_FromBelow(t *testing.T) {
 func TestPins_Pushes(t *testing.T) {
 	for name, hqSpec := range map[string]spec{"notified": {own: true}, "listed": {fake: true, harbor: true}} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hqSpec.name, hqSpec.group, hqSpec.extra = "hq", "hq", "publish: {digests: [ops/**]}\n"
 				hq := start(t, hqSpec)["hq"]
 				if hqSpec.fake {
@@ -256,7 +256,7 @@ func TestPins_Pushes(t *testing.T) {
 
 // Headquarters has lost an expired image. Its pin brings back both kinds of signatures, and verify checks its hold.
 func TestPins_Expired(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps},
 			spec{name: "p", group: "hq/p", fake: true, extra: "scrub: {interval: 1m}\n"})
 		hq, p := sites["hq"], sites["p"]

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -32,17 +32,17 @@ func (s *site) takes(ref, digest string, change func()) time.Duration {
 }
 
 // release promotes refs as "stable" to all groups.
-func (s *site) release(urgent bool, refs ...string) promotion {
+func (s *site) release(urgent bool, refs ...string) startedRollout {
 	s.t.Helper()
 	got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "stable", Urgent: urgent})
 	must(s.t, err)
-	return promotion{s, got.GetRollout().GetId()}
+	return startedRollout{s, got.GetRollout().GetId()}
 }
 
 // Two hops down, on links of 10 Mbit/s, nothing waits for a backlog in the same repository that has more refs than there
 // are workers and places.
 func TestHotfixOvertakesBacklog(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const rate, fixSize, backlog = 10_000_000 / 8, 256 << 10, 40
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
 			spec{name: "sz-a", group: "hq/gd/sz", fake: true})
@@ -53,7 +53,7 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 		hq.quiet("app/web:stable", good)
 		hq.quiet("app/web:bad", bad)
 		there := func() (forward, back time.Duration) {
-			var p promotion
+			var p startedRollout
 			forward = sz.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") })
 			back = sz.takes("app/web:stable", good, func() { p.steer("rollback") })
 			p.until("the end", func(r *catalogv1.Rollout) error { return says(r.GetPhase(), catalog.RolloutRolledBack) })
@@ -112,7 +112,7 @@ func (s *site) digestOf(ref string) string {
 
 // On a link on which 1 MiB takes a minute, a new record does not wait for the delivery of its ref's earlier one.
 func TestNewRecordEndsADelivery(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		link := hq.linkTo(gd)
@@ -184,7 +184,7 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 // While a budget stops all content, more pushes and rollouts wait than there are places. Other work goes on in their
 // repository, and they continue when the budget allows it.
 func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		good, bad := hq.push("app/web:stable", image(1<<10, 1)), hq.push("app/web:bad", image(1<<10, 1))
@@ -200,7 +200,7 @@ func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		must(t, gd.gone("app/web:1.0"))
-		var p promotion
+		var p startedRollout
 		took := gd.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") }) +
 			gd.takes("app/web:stable", good, func() { p.steer("rollback") }) +
 			gd.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
@@ -215,7 +215,7 @@ func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
 
 // A set of tags whose content the registry has lost waits for the link, and another set moves meanwhile.
 func TestSetsDoNotWaitForEachOthersContent(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		lost, digests := image(256<<10, 1), map[string]string{}
@@ -243,7 +243,7 @@ func TestSetsDoNotWaitForEachOthersContent(t *testing.T) {
 
 // After a fix has overtaken the backlog of its repository, Harbor still takes it for the most recently pushed image.
 func TestBacklogDoesNotDisplaceTheNewestRelease(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"},
 			spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true, extra: "drift: {deleted: accept}\nsweep: {interval: 20s}\n"})
 		hq, gd := sites["hq-a"], sites["gd-a"]

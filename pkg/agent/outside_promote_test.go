@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"context"
@@ -23,21 +23,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// promotion is a rollout that a user has started at headquarters.
-type promotion struct {
+// startedRollout is a rollout that a user has started at headquarters.
+type startedRollout struct {
 	hq *site
 	id string
 }
 
 // promote starts a rollout of a ref with these waves, each a line of YAML.
-func (s *site) promote(ref, as string, waves ...string) (p promotion) {
+func (s *site) promote(ref, as string, waves ...string) (p startedRollout) {
 	s.t.Helper()
 	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: plan}\nspec:\n  waves:\n  - " +
 		strings.Join(waves, "\n  - ") + "\n"
 	eventually(s.t, "the start", func() error { // a push may not be published yet
 		got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{
 			Refs: []string{ref}, As: as, Plan: []byte(plan), PlanName: "plan.yaml"})
-		p = promotion{s, got.GetRollout().GetId()}
+		p = startedRollout{s, got.GetRollout().GetId()}
 		return err
 	})
 	return p
@@ -55,14 +55,14 @@ func (s *site) stage() {
 	s.setPolicy(&catalogv1.Policy{Name: "releases", Repositories: []string{"prod/**"}, Delivery: "staged"})
 }
 
-func (p promotion) steer(verb string) {
+func (p startedRollout) steer(verb string) {
 	p.hq.t.Helper()
 	_, err := p.hq.admin.SteerRollout(p.hq.t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: verb, Reason: "by the test"})
 	must(p.hq.t, err)
 }
 
 // until waits until the rollout is as wanted.
-func (p promotion) until(what string, want func(*catalogv1.Rollout) error) (r *catalogv1.Rollout) {
+func (p startedRollout) until(what string, want func(*catalogv1.Rollout) error) (r *catalogv1.Rollout) {
 	p.hq.t.Helper()
 	eventually(p.hq.t, what, func() error {
 		ctx, cancel := context.WithCancel(p.hq.t.Context())
@@ -82,7 +82,7 @@ func (p promotion) until(what string, want func(*catalogv1.Rollout) error) (r *c
 }
 
 // in waits until the rollout is in a phase, with so many waves completed.
-func (p promotion) in(phase string, wave uint32) *catalogv1.Rollout {
+func (p startedRollout) in(phase string, wave uint32) *catalogv1.Rollout {
 	p.hq.t.Helper()
 	return p.until(fmt.Sprintf("wave %d: %s", wave, phase), func(r *catalogv1.Rollout) error {
 		if r.GetPhase() != phase || r.GetWave() != wave {
@@ -93,7 +93,7 @@ func (p promotion) in(phase string, wave uint32) *catalogv1.Rollout {
 }
 
 // group waits until a group is in a phase, for a reason that contains all words.
-func (p promotion) group(group, phase string, words ...string) {
+func (p startedRollout) group(group, phase string, words ...string) {
 	p.hq.t.Helper()
 	p.until(group+" is "+phase, func(r *catalogv1.Rollout) error {
 		for _, g := range r.GetGroups() {
@@ -105,7 +105,7 @@ func (p promotion) group(group, phase string, words ...string) {
 	})
 }
 
-func (p promotion) document() view.Rollout {
+func (p startedRollout) document() view.Rollout {
 	p.hq.t.Helper()
 	doc, err := ask[view.Rollout](p.hq, "rollouts/"+p.id)
 	must(p.hq.t, err)
@@ -115,14 +115,14 @@ func (p promotion) document() view.Rollout {
 // TestPromote_ProvinceCutOff: a province and the city below it lose their link in the middle of a wave, after
 // they were released and before they learn about it. According to onOffline, the wave waits for them,
 // continues without them, or counts them as failed. Each shows the release when it is back.
-func TestPromote_ProvinceCutOff(t *testing.T) { outside(t, testPromoteProvinceCutOff) }
+func TestPromote_ProvinceCutOff(t *testing.T) { inWorld(t, testPromoteProvinceCutOff) }
 
 func testPromoteProvinceCutOff(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq := sites["hq-a"]
 	link := hq.linkTo(sites["gd-a"])
 	digest := ""
-	by := map[string]promotion{}
+	by := map[string]startedRollout{}
 	img := image(1<<16, 2)
 	for _, word := range []string{"wait", "skip", "fail"} {
 		digest = hq.push("app/"+word+":2", img)
@@ -174,7 +174,7 @@ func testPromoteProvinceCutOff(t *testing.T) {
 // TestPromote_RegistryFails: a registry refuses a tag in the first wave. Without maxFailures, onFailure
 // decides whether the rollout pauses, ends or is rolled back. With a percentage that allows the failure, the
 // wave continues.
-func TestPromote_RegistryFails(t *testing.T) { outside(t, testPromoteRegistryFails) }
+func TestPromote_RegistryFails(t *testing.T) { inWorld(t, testPromoteRegistryFails) }
 
 func testPromoteRegistryFails(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true}, spec{name: "hn-a", group: "hq/hn"})
@@ -190,7 +190,7 @@ func testPromoteRegistryFails(t *testing.T) {
 		hn.shows("prod/"+w+":stable", was)
 	}
 	hq.stage()
-	by := map[string]promotion{}
+	by := map[string]startedRollout{}
 	heal := map[string]func(){}
 	for _, w := range words {
 		is = hq.push("prod/"+w+":stable", release)
@@ -243,7 +243,7 @@ func testPromoteRegistryFails(t *testing.T) {
 // TestPromote_Gates: one gate says no, one hangs, one can't be reached, and one says yes in the end. The
 // rollout shows the responses, how many there were and how long they took. Nothing moves behind a gate that
 // failed, and onFailure takes effect.
-func TestPromote_Gates(t *testing.T) { outside(t, testPromoteGates) }
+func TestPromote_Gates(t *testing.T) { inWorld(t, testPromoteGates) }
 
 func testPromoteGates(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"})
@@ -292,7 +292,7 @@ func testPromoteGates(t *testing.T) {
 		{"gone", nowhere, "rollback", "rolled-back", 2, 0, []string{"connection refused"}},
 		{"later", base + "/later", "pause", "succeeded", 3, slow, []string{"status 200"}},
 	}
-	by := map[string]promotion{}
+	by := map[string]startedRollout{}
 	for _, g := range gates {
 		timeout := "3s"
 		if g.phase == "succeeded" {
@@ -354,7 +354,7 @@ func isCode(t *testing.T, what string, err error, want codes.Code) {
 
 // TestPromotionIsAskedForAtAnyMember: policies, plans and dry runs work at every member of headquarters, not
 // only at the root, and freezes also at the groups above.
-func TestPromotionIsAskedForAtAnyMember(t *testing.T) { outside(t, testPromotionIsAskedForAtAnyMember) }
+func TestPromotionIsAskedForAtAnyMember(t *testing.T) { inWorld(t, testPromotionIsAskedForAtAnyMember) }
 
 func testPromotionIsAskedForAtAnyMember(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: "labels: {tier: province}\n"})
@@ -466,7 +466,7 @@ spec:
 
 // TestFreeze_Bounds: a freeze keeps tags as they are, and ends by itself: at its end, or after the time to
 // which a repository's policy limits it.
-func TestFreeze_Bounds(t *testing.T) { outside(t, testFreezeBounds) }
+func TestFreeze_Bounds(t *testing.T) { inWorld(t, testFreezeBounds) }
 
 func testFreezeBounds(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "hn-a", group: "hq/hn"})

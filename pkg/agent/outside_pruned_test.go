@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 
 // TestSitesReturnAfterThePrune: a group and a member remove what was deleted or purged while they were away, although no
 // group has the tombstones any more. What has only left the subscription stays.
-func TestSitesReturnAfterThePrune(t *testing.T) { outside(t, testSitesReturnAfterThePrune) }
+func TestSitesReturnAfterThePrune(t *testing.T) { inWorld(t, testSitesReturnAfterThePrune) }
 
 func testSitesReturnAfterThePrune(t *testing.T) {
 	short := tree.Timeouts{Tombstone: 10 * time.Second, Absence: 30 * time.Second}

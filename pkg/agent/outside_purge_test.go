@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -62,7 +62,7 @@ func (s *site) whySays(ref, at string, words ...string) {
 
 // The city is away during the purge, and the fix is pushed to the same tag before it returns. The province is frozen.
 func TestPurge(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const collects = ", gc: {interval: 5s, grace: 10s}"
 		sites := start(t, spec{name: "hq", group: "hq", keys: collects}, spec{name: "gd", group: "hq/gd", keys: collects},
 			spec{name: "sz", group: "hq/gd/sz", keys: collects})
@@ -118,7 +118,7 @@ func TestPurge(t *testing.T) {
 
 // Whatever keeps an image is named, and the purge continues when that is gone.
 func TestPurge_Obstacles(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const often = "sweep: {interval: 20s}\ndrift: {changed: accept, deleted: accept}\n"
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, extra: often})
 		hq, gd := sites["hq"], sites["gd"]
@@ -163,7 +163,7 @@ func TestPurge_Obstacles(t *testing.T) {
 
 // An image whose tag has moved on is purged by its digest, also from the spool of a site that is in the middle of it.
 func TestPurge_ByDigest(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "limits: {download: 800kbps}\n"})
 		hq, gd := sites["hq"], sites["gd"]
 		secret := registrytest.Bytes(1, 4*mib)
@@ -200,7 +200,7 @@ func TestPurge_ByDigest(t *testing.T) {
 
 // A new push ends a purge, also if a slow clock dates it before the purge.
 func TestPurge_EndsWithASlowClock(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq := start(t, spec{name: "hq", group: "hq", own: true})["hq"]
 		img := image(1000, 1)
 		digest := hq.push("app/web:1", img)
@@ -218,7 +218,7 @@ func TestPurge_EndsWithASlowClock(t *testing.T) {
 
 // A purge is not done while another index has a part of the image. It names that index, and leaves it.
 func TestPurge_SharedPart(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, harbor: true})
 		hq, gd, leaky := sites["hq"], sites["gd"], image(1000, 1)
 		secret := hq.push("app/web:"+leaky.Manifest.Digest, leaky)
@@ -266,7 +266,7 @@ func TestPurge_SharedPart(t *testing.T) {
 
 // A purge names the tags of other repositories that have a platform of the image, alone or in an index.
 func TestPurge_PartElsewhere(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq, leaky := start(t, spec{name: "hq", group: "hq"})["hq"], image(1000, 1)
 		for repo, part := range map[string]registrytest.Image{"app/web": leaky, "app/multi": leaky, "app/clean": image(1000, 1)} {
 			other := image(100, 1)

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -46,6 +46,9 @@ func (s *site) doctorSays(name, state string, words ...string) {
 		answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
 		must(s.t, err)
 		r, err := answers.Recv()
+		for err == nil && r.GetSite() != s.name {
+			r, err = answers.Recv()
+		}
 		must(s.t, err)
 		for _, c := range r.GetChecks() {
 			if c.GetName() == name && c.GetState() == state {
@@ -72,7 +75,7 @@ func (s *site) differences(req *adminv1.VerifyRequest) (found []string) {
 }
 
 // names waits until a rollout gives a reason for a group.
-func (p promotion) names(words ...string) {
+func (p startedRollout) names(words ...string) {
 	p.hq.t.Helper()
 	p.until("the rollout says why it waits", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words...) })
 }
@@ -91,7 +94,7 @@ func (s *site) stays(ref, digest string) {
 func TestRefusal_Push(t *testing.T) {
 	for _, part := range []string{"image", "platform"} {
 		t.Run(part, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
 				img := image(1<<10, 1)
 				gd.refuses(hq.pushByDigest("prod/web", img))
@@ -150,7 +153,7 @@ func TestRefusal_Later(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, _ := withPullRules(t)
 				digest := hq.push(liveRef, image(1<<10, 1))
 				hq.quiet(liveRef, digest)
@@ -164,7 +167,7 @@ func TestRefusal_Later(t *testing.T) {
 }
 
 // TestRefusal_Rollout: no tag of a set moves while one image is refused, neither forward nor back.
-func TestRefusal_Rollout(t *testing.T) { outside(t, testRefusalRollout) }
+func TestRefusal_Rollout(t *testing.T) { inWorld(t, testRefusalRollout) }
 
 func testRefusalRollout(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
@@ -179,7 +182,7 @@ func testRefusalRollout(t *testing.T) {
 	hq.where(otherRef, "gd-a", inState("held"))
 	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{liveRef, otherRef}})
 	must(t, err)
-	p := promotion{hq, started.GetRollout().GetId()}
+	p := startedRollout{hq, started.GetRollout().GetId()}
 	p.names(forbids, liveRef, "2 vulnerabilities")
 	gd.faulty.Requests()
 	gd.stays(liveRef, web)
@@ -207,7 +210,7 @@ func testRefusalRollout(t *testing.T) {
 }
 
 // TestRefusal_Replaced: an image that is refused does not keep a rollout from replacing it.
-func TestRefusal_Replaced(t *testing.T) { outside(t, testRefusalReplaced) }
+func TestRefusal_Replaced(t *testing.T) { inWorld(t, testRefusalReplaced) }
 
 func testRefusalReplaced(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
@@ -222,7 +225,7 @@ func testRefusalReplaced(t *testing.T) {
 		Plan: []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: plan}, spec: {waves: [{name: first, groups: [hq]},
   {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
 	must(t, err)
-	p := promotion{hq, started.GetRollout().GetId()}
+	p := startedRollout{hq, started.GetRollout().GetId()}
 	p.in("awaiting-approval", 1)
 	time.Sleep(time.Minute)
 	hq.where(liveRef, "gd-a", inState("held", forbids))
@@ -232,7 +235,7 @@ func testRefusalReplaced(t *testing.T) {
 }
 
 // TestRefusal_AfterTheMove: a site whose registry refuses only the tag has failed.
-func TestRefusal_AfterTheMove(t *testing.T) { outside(t, testRefusalAfterTheMove) }
+func TestRefusal_AfterTheMove(t *testing.T) { inWorld(t, testRefusalAfterTheMove) }
 
 func testRefusalAfterTheMove(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
@@ -246,7 +249,7 @@ func testRefusalAfterTheMove(t *testing.T) {
 }
 
 // TestRefusal_Scan: the agent asks once for a scan that is missing, and the ref waits while that runs.
-func TestRefusal_Scan(t *testing.T) { outside(t, testRefusalScan) }
+func TestRefusal_Scan(t *testing.T) { inWorld(t, testRefusalScan) }
 
 func testRefusalScan(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
@@ -283,7 +286,7 @@ func (s *site) scansFor(d time.Duration) {
 }
 
 // TestRefusal_ScanEnds: a scan that ends between a refusal and the agent's next request is no failure.
-func TestRefusal_ScanEnds(t *testing.T) { outside(t, testRefusalScanEnds) }
+func TestRefusal_ScanEnds(t *testing.T) { inWorld(t, testRefusalScanEnds) }
 
 func testRefusalScanEnds(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
@@ -296,7 +299,7 @@ func testRefusalScanEnds(t *testing.T) {
 }
 
 // TestRefusal_PublishWaits: publish --wait waits for the scan of a push, and fails if the image is refused after it.
-func TestRefusal_PublishWaits(t *testing.T) { outside(t, testRefusalPublishWaits) }
+func TestRefusal_PublishWaits(t *testing.T) { inWorld(t, testRefusalPublishWaits) }
 
 func testRefusalPublishWaits(t *testing.T) {
 	hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true})["hq-a"]
@@ -322,7 +325,7 @@ func testRefusalPublishWaits(t *testing.T) {
 }
 
 // TestRefusal_Headquarters: a push that Harbor blocks waits, and is published when Harbor serves it.
-func TestRefusal_Headquarters(t *testing.T) { outside(t, testRefusalHeadquarters) }
+func TestRefusal_Headquarters(t *testing.T) { inWorld(t, testRefusalHeadquarters) }
 
 func testRefusalHeadquarters(t *testing.T) {
 	all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd-a", group: "hq/gd"})
@@ -350,7 +353,7 @@ func attestationOf(digest string) string { return "prod/web:" + catalog.Signatur
 func TestRefusal_Attachments(t *testing.T) {
 	for _, right := range []bool{true, false} {
 		t.Run(fmt.Sprint("artifact right ", right), func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
 				gd.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = right })
 				hq.stage()
@@ -379,7 +382,7 @@ func TestRefusal_AttestationAtHeadquarters(t *testing.T) {
 		"new": {false, true}, "published": {true, true}, "published, without the artifact right": {true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true, extra: "sweep: {interval: 20s}\n"},
 					spec{name: "gd-a", group: "hq/gd"})
 				hq, attestation := all["hq-a"], image(100, 2)

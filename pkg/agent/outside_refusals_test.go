@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"encoding/json"
@@ -15,16 +15,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// refusal is an error response of a registry, with the words that must be reported for it.
-type refusal struct {
+// errorAnswer is an error response of a registry, with the words that must be reported for it.
+type errorAnswer struct {
 	name  string
 	fault harbortest.Fault
 	words []string
 }
 
 // refusals returns the errors with which a registry may respond to a step of a delivery.
-func refusals() []refusal {
-	var all []refusal
+func refusals() []errorAnswer {
+	var all []errorAnswer
 	for _, f := range []harbortest.Fault{
 		{Status: 401, Code: "UNAUTHORIZED", Message: "the robot has expired"},
 		{Status: 403, Code: "DENIED", Message: "the policy forbids it"},
@@ -33,10 +33,10 @@ func refusals() []refusal {
 		{Status: 429, Code: "TOOMANYREQUESTS", Message: "slow down", RetryAfter: "4"},
 		{Status: 500, Code: "UNKNOWN", Message: "the database is down"},
 	} {
-		all = append(all, refusal{fmt.Sprint(f.Status), f, []string{fmt.Sprint(f.Status), f.Code, f.Message}})
+		all = append(all, errorAnswer{fmt.Sprint(f.Status), f, []string{fmt.Sprint(f.Status), f.Code, f.Message}})
 	}
 	all[4].words = append(all[4].words, "retry after 4s")
-	return append(all, refusal{"hang", harbortest.Fault{Hang: true}, []string{"the registry hangs"}})
+	return append(all, errorAnswer{"hang", harbortest.Fault{Hang: true}, []string{"the registry hangs"}})
 }
 
 // strikes records when a fault occurred.
@@ -120,7 +120,7 @@ func TestRefusalsByPlace(t *testing.T) {
 		{"manifest", "manifests/", []string{http.MethodPut}},
 	} {
 		t.Run(p.name, func(t *testing.T) {
-			outside(t, func(t *testing.T) { testRefusalsAt(t, p.name, p.path, p.methods) })
+			inWorld(t, func(t *testing.T) { testRefusalsAt(t, p.name, p.path, p.methods) })
 		})
 	}
 }
@@ -162,7 +162,7 @@ func testRefusalsAt(t *testing.T, place, path string, methods []string) {
 func TestRefusalsOnListing(t *testing.T) {
 	t.Parallel()
 	for place, path := range map[string]string{"repositories": "/v2/_catalog", "tags": "/v2/app/a/tags/list"} {
-		t.Run(place, func(t *testing.T) { outside(t, func(t *testing.T) { testRefusalsOnListing(t, place, path) }) })
+		t.Run(place, func(t *testing.T) { inWorld(t, func(t *testing.T) { testRefusalsOnListing(t, place, path) }) })
 	}
 }
 

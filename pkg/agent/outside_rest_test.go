@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"crypto/ed25519"
@@ -21,8 +21,8 @@ import (
 // the 58 bytes a second that make 5 MB a day.
 const atRest = 25
 
-// secured gives sites certificates, and makes them require signed records.
-func secured(t *testing.T, specs ...spec) []spec {
+// withKeys gives sites certificates, and makes them require signed records.
+func withKeys(t *testing.T, specs ...spec) []spec {
 	dir := t.TempDir()
 	must(t, identity.InitCA(dir, "example.com"))
 	public, root, err := ed25519.GenerateKey(nil)
@@ -71,14 +71,14 @@ func (s *site) groups() map[string]*adminv1.TreeGroup {
 
 // TestLinkAtRest: the link of a province with cities below it carries almost nothing, with TLS and signed records.
 // The tree still looks current, and the province leaves a root that hangs.
-func TestLinkAtRest(t *testing.T) { outside(t, testLinkAtRest) }
+func TestLinkAtRest(t *testing.T) { inWorld(t, testLinkAtRest) }
 
 func testLinkAtRest(t *testing.T) {
 	specs := []spec{
 		{name: "hq-a", group: "hq"}, {name: "hq-b", group: "hq"}, {name: "hq-c", group: "hq"},
 		{name: "gd-a", group: "hq/gd"}, {name: "sz-a", group: "hq/gd/sz"}, {name: "gz-a", group: "hq/gd/gz"},
 	}
-	sites := start(t, secured(t, specs...)...)
+	sites := start(t, withKeys(t, specs...)...)
 	hq, link := sites["hq-a"], sites["hq-a"].world.Link("hq", "hq/gd")
 	sites["sz-a"].shows("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
 	time.Sleep(130 * time.Second) // until unused connections are closed
@@ -110,7 +110,7 @@ func testLinkAtRest(t *testing.T) {
 
 // TestDeadLinkAtRest: both ends notice within a minute that a link at rest is dead. What changes without a record,
 // such as that the province is cut off, does not wait for the next heartbeat.
-func TestDeadLinkAtRest(t *testing.T) { outside(t, testDeadLinkAtRest) }
+func TestDeadLinkAtRest(t *testing.T) { inWorld(t, testDeadLinkAtRest) }
 
 func testDeadLinkAtRest(t *testing.T) {
 	sites := start(t,
@@ -139,7 +139,7 @@ func testDeadLinkAtRest(t *testing.T) {
 }
 
 // TestStoppedLinkIsQuiet: while a budget stops the content of a province and its city, its link is almost at rest.
-func TestStoppedLinkIsQuiet(t *testing.T) { outside(t, testStoppedLinkIsQuiet) }
+func TestStoppedLinkIsQuiet(t *testing.T) { inWorld(t, testStoppedLinkIsQuiet) }
 
 func testStoppedLinkIsQuiet(t *testing.T) {
 	sites := start(t,
@@ -159,13 +159,13 @@ func testStoppedLinkIsQuiet(t *testing.T) {
 	}
 }
 
-// TestRetriesStayAtTheSite: a site whose registry is down tries 500 refs again and again. Its link is almost as quiet as
+// TestRetriesStayAtTheSite_Long: a site whose registry is down tries 500 refs again and again. Its link is almost as quiet as
 // one at rest, and why has the exact number of attempts.
-func TestRetriesStayAtTheSite(t *testing.T) {
+func TestRetriesStayAtTheSite_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("thousands of attempts take some seconds")
 	}
-	outside(t, testRetriesStayAtTheSite)
+	inWorld(t, testRetriesStayAtTheSite)
 }
 
 func testRetriesStayAtTheSite(t *testing.T) {

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -22,7 +22,7 @@ func resubscribe(to string, sites ...*site) {
 // TestSubscriptionThatRemovesALiveReleaseWaits: the earlier setting stays active, also after a restart, until the file
 // is corrected or a person allows the change.
 func TestSubscriptionThatRemovesALiveReleaseWaits(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "a", group: "hq/sz", extra: "subscribe: {keep: 2}\n"},
 			spec{name: "b", group: "hq/sz", extra: "subscribe: {keep: 2}\n"})
 		hq, a, b := sites["hq-a"], sites["a"], sites["b"]
@@ -69,7 +69,7 @@ func TestSubscriptionThatRemovesALiveReleaseWaits(t *testing.T) {
 
 // TestSubscriptionThatEmptiesRepositoriesWaits: a few repositories may lose all their tags at once, but not many.
 func TestSubscriptionThatEmptiesRepositoriesWaits(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "a", group: "hq/sz", extra: "subscribe: {}\n"})
 		hq, a := sites["hq-a"], sites["a"]
 		digests := map[string]string{}
@@ -101,7 +101,7 @@ func TestSubscriptionThatEmptiesRepositoriesWaits(t *testing.T) {
 // TestKeepThatDisplacesALiveReleaseWaits: a lower number can do that, and so can a wider filter, of whose tags the group
 // has no records.
 func TestKeepThatDisplacesALiveReleaseWaits(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"},
 			spec{name: "a", group: "hq/sz", extra: "subscribe: {keep: 3, tags: {exclude: ['n*']}}\n"})
 		hq, a := sites["hq-a"], sites["a"]

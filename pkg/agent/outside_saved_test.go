@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -11,7 +11,7 @@ import (
 
 // TestDelta_Shown: where and links have the savings that the metrics have, also after a restart. The city's layer passes
 // through a window of its spool.
-func TestDelta_Shown(t *testing.T) { outside(t, testDeltaShown) }
+func TestDelta_Shown(t *testing.T) { inWorld(t, testDeltaShown) }
 
 func testDeltaShown(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"},

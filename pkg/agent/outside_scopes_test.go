@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 
 // TestScopes: a city, then its province, subscribe to more and to less. New content is fetched, and existing content is
 // not sent again. Tags that are no longer subscribed stay, but no longer move.
-func TestScopes(t *testing.T) { outside(t, testScopes) }
+func TestScopes(t *testing.T) { inWorld(t, testScopes) }
 
 func testScopes(t *testing.T) {
 	const size, web, api, db = 100 << 10, "app/web:1", "app/api:1", "db/x:1"

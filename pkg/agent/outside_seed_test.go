@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"bytes"
@@ -97,7 +97,7 @@ func (s *site) stopLink(group string) {
 
 // TestSeed: two disks fill a province and its city, while their deliveries wait for a link that is stopped. Then the link
 // carries only the blob that was damaged.
-func TestSeed(t *testing.T) { outside(t, testSeed) }
+func TestSeed(t *testing.T) { inWorld(t, testSeed) }
 
 func testSeed(t *testing.T) {
 	const layer, small = 256 << 10, "limits: {spool: 2MiB}\n"
@@ -157,7 +157,7 @@ func testSeed(t *testing.T) {
 
 // TestSeed_PastStoppedImages: members and cities get the images of a disk, although more images of the same class and size
 // wait for the stopped link than there are places and slots. The waiting costs the city's link little.
-func TestSeed_PastStoppedImages(t *testing.T) { outside(t, testSeedPastStoppedImages) }
+func TestSeed_PastStoppedImages(t *testing.T) { inWorld(t, testSeedPastStoppedImages) }
 
 func testSeedPastStoppedImages(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
@@ -193,7 +193,7 @@ func testSeedPastStoppedImages(t *testing.T) {
 
 // TestSeed_WhatIsLacking: an export has what the group or a group below it would fetch, and nothing else. An import of it
 // leaves nothing to fetch.
-func TestSeed_WhatIsLacking(t *testing.T) { outside(t, testSeedWhatIsLacking) }
+func TestSeed_WhatIsLacking(t *testing.T) { inWorld(t, testSeedWhatIsLacking) }
 
 func testSeedWhatIsLacking(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"},

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"fmt"
@@ -90,7 +90,7 @@ func (x signedIndex) returns(t *testing.T, action func(), sites ...*site) {
 func TestSignatures_Rollback(t *testing.T) {
 	for _, deletes := range []string{"ignore", "propagate"} {
 		t.Run(deletes, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, x := withSigned(t, "publish: {deletes: "+deletes+"}\n")
 				hq.stage()
 				p := hq.promote(heldRepo+":2@"+hq.push(heldRepo+":2", image(1000, 1)), "stable", `{name: all, groups: ["**"]}`)
@@ -113,7 +113,7 @@ func TestSignatures_Undo(t *testing.T) {
 		unpublish bool // else the image is deleted in the registry of headquarters
 	}{"unpublished": {"ignore", true}, "expired": {"ignore", false}, "propagated": {"propagate", false}} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				hq, gd, x := withSigned(t, "publish: {deletes: "+c.deletes+"}\n")
 				if c.unpublish {
 					hq.unpublish(heldRef)
@@ -141,7 +141,7 @@ func TestSignatures_Undo(t *testing.T) {
 
 // Retention deletes an image with its referrer, and leaves the blobs. The tag that is put back has its referrer.
 func TestSignatures_Repair(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		all := start(t, spec{name: "hq", group: "hq"},
 			spec{name: "gd", group: "hq/gd", fake: true, harbor: true, extra: "sweep: {interval: 20s}\n"})
 		hq, gd, img := all["hq"], all["gd"], image(1000, 1)
@@ -163,7 +163,7 @@ func (s *site) rejects(tag string) {
 
 // A push does not wait for a signature that the site never had. But it does not count as delivered without it.
 func TestSignatures_NeverDelivered(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq, gd, _ := withPullRules(t)
 		img := image(1000, 1)
 		tag := catalog.SignatureTags(img.Manifest.Digest)[0]
@@ -178,7 +178,7 @@ func TestSignatures_NeverDelivered(t *testing.T) {
 
 // A tag waits for a signature that can't be put back, and the reason names it.
 func TestSignatures_NotPutBack(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		hq, gd, x := withSigned(t, "")
 		tag := catalog.SignatureTags(x.digest)[0]
 		gd.rejects(tag)

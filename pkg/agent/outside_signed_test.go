@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"net/http"
@@ -15,7 +15,7 @@ import (
 
 // An image is delivered only together with its signature, also if that has a tag, and no notification has come.
 func TestDeliveredWithItsSignature(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		all := start(t, spec{name: "hq", group: "hq", fake: true, extra: "sweep: {interval: 1h}\n"},
 			spec{name: "gd", group: "hq/gd", fake: true, extra: "sweep: {interval: 20s}\ndrift: {deleted: accept}\n"})
 		hq, gd := all["hq"], all["gd"]

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 
 // TestSettingsThatSelectNothing: they are accepted, and named when they are applied and by doctor.
 func TestSettingsThatSelectNothing(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "hn", group: "hq/hn"})
 		hq, ctx := sites["hq-a"], t.Context()
 		digest := hq.push("app/web:1", image(100, 1))
@@ -60,7 +60,7 @@ func (s *site) warnsOf(want ...string) error {
 
 // TestBudgetsWithoutALink: headquarters has no link to a parent, and a city has none to children.
 func TestBudgetsWithoutALink(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq, rate := sites["hq"], []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
 		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
@@ -88,7 +88,7 @@ func TestBudgetsWithoutALink(t *testing.T) {
 
 // TestSubscriptionsThatSelectNothing: doctor at headquarters names each mistake once, with the groups that have it.
 func TestSubscriptionsThatSelectNothing(t *testing.T) {
-	outside(t, func(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
 		const typo = "subscribe: {repositories: ['app/**', 'prdo/**'], tags: {include: ['v*']}}\n"
 		hq := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: ['app/*']}\n"},
 			spec{name: "sz", group: "hq/gd/sz", extra: typo}, spec{name: "hn", group: "hq/hn", extra: typo},

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"net/http"
@@ -30,7 +30,7 @@ func TestWipe_IsNoDeletion(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			outside(t, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "a", group: "hq", fake: true, extra: quickSweeps + "publish: {deletes: propagate}\n"},
 					spec{name: "p", group: "hq/p"})
 				a := sites["a"]

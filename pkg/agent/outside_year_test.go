@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"errors"
@@ -127,15 +127,15 @@ func (ti *tier) measure(inRegistry int) {
 	}
 }
 
-// TestYearOfRetention: there is a build every day, a release every fourth day, and every other release is rolled back a
+// TestYearOfRetention_Long: there is a build every day, a release every fourth day, and every other release is rolled back a
 // day later. The first build is pinned. Each night all three tiers apply a retention rule and collect garbage. The newest
 // build, the live release and the pin are always there, nobody repairs or approves anything, and nothing keeps growing.
-func TestYearOfRetention(t *testing.T) {
+func TestYearOfRetention_Long(t *testing.T) {
 	rounds := *yearRounds
 	if testing.Short() {
 		rounds = 6
 	}
-	outside(t, func(t *testing.T) { testYearOfRetention(t, rounds) })
+	inWorld(t, func(t *testing.T) { testYearOfRetention(t, rounds) })
 }
 
 func testYearOfRetention(t *testing.T, rounds int) {
@@ -159,7 +159,7 @@ func testYearOfRetention(t *testing.T, rounds int) {
 
 	type release struct{ ref, digest string }
 	var pin, live, before release
-	var rollout promotion
+	var rollout startedRollout
 	for day := range rounds {
 		began := time.Now()
 		img := image(100, 1)

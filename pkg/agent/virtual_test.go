@@ -1,100 +1,18 @@
-package agent_test
+package agent
 
 import (
-	"context"
 	"fmt"
 	"path"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/world"
-	"github.com/fanout-io/fanout/pkg/agent"
-	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
-
-// virtualSite is a site in memory whose agent has the default timeouts.
-type virtualSite struct {
-	host     *world.Host
-	settings string           // lines of its configuration
-	registry *registry.Client // as a user sees it
-}
-
-// newVirtualSite adds a host with a registry of some type. Its agent uses TLS if ca names an authority.
-func newVirtualSite(t *testing.T, w *world.World, site, group, kind, ca string) *virtualSite {
-	t.Helper()
-	s := &virtualSite{host: w.Host(site, group)}
-	s.settings = fmt.Sprintf("site: %s\ngroup: %s\ndataDir: %s\nhttp: {listen: %q}\n",
-		site, group, t.TempDir(), s.host.Addr(7402))
-	if ca != "" {
-		dir := t.TempDir()
-		if err := identity.Issue(ca, identity.ID{Group: group, Site: site}, identity.IssueOptions{OutDir: dir}); err != nil {
-			t.Fatal(err)
-		}
-		s.settings += fmt.Sprintf("tls: {cert: %s, key: %s, ca: %s, trustDomain: example.com}\n",
-			filepath.Join(dir, identity.CertFile), filepath.Join(dir, identity.KeyFile),
-			filepath.Join(dir, identity.CACertFile))
-	}
-	url := "http://" + s.host.Addr(5000)
-	if kind == "embedded" {
-		s.settings += fmt.Sprintf("registry: {type: embedded, listen: %q}\n", s.host.Addr(5000))
-	} else {
-		url = s.host.Registry(harbortest.Config{Knobs: world.Plain}).URL
-		s.settings += fmt.Sprintf("registry: {type: oci, url: %q}\n", url)
-	}
-	once := s.host.Env().Transport()
-	once.DisableKeepAlives = true
-	var err error
-	if s.registry, err = registry.New(registry.Config{URL: url, Transport: once}); err != nil {
-		t.Fatal(err)
-	}
-	return s
-}
-
-// runVirtualGroup runs the agents of a group below a parent, which may be nil, until stop is called.
-func runVirtualGroup(t *testing.T, parent *virtualSite, members ...*virtualSite) (stop func()) {
-	t.Helper()
-	var raft []string
-	for _, m := range members {
-		raft = append(raft, fmt.Sprintf("%s: %q", m.host.Name, m.host.Addr(7400)))
-	}
-	parents := ""
-	if parent != nil {
-		parents = fmt.Sprintf(", parents: [%q]", parent.host.Addr(7401))
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	stop = func() { cancel(); running.Wait() }
-	t.Cleanup(stop)
-	for _, m := range members {
-		text := fmt.Appendf(nil, "%sraft: {listen: %q, members: {%s}}\nfabric: {listen: %q, socket: %s/s%s}\n",
-			m.settings, m.host.Addr(7400), strings.Join(raft, ", "), m.host.Addr(7401), t.TempDir(), parents)
-		cfg, err := config.Parse("test.yaml", text, func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
-		a, err := agent.New(cfg, agent.Options{Env: m.host.Env()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		running.Go(func() {
-			if err := a.Run(ctx); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	return stop
-}
 
 // bubbleGoroutines returns the stacks of the other goroutines in the caller's bubble, once they all wait.
 func bubbleGoroutines() []string {
@@ -110,34 +28,30 @@ func TestVirtualTime(t *testing.T) {
 	for _, name := range []string{"plain oci", "plain embedded", "tls oci", "tls embedded"} {
 		security, kind, _ := strings.Cut(name, " ")
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w, ca := world.New(t, 1), ""
+			inWorldAlone(t, func(t *testing.T) {
+				fake := kind == "oci"
+				specs := []spec{{name: "hq-a", group: "hq", fake: fake, extra: "sweep: {interval: 10s}\n"},
+					{name: "gd-a", group: "hq/gd", fake: fake}, {name: "gd-b", group: "hq/gd", fake: fake}}
 				if security == "tls" {
-					ca = t.TempDir()
-					if err := identity.InitCA(ca, "example.com"); err != nil {
-						t.Fatal(err)
-					}
+					specs = withKeys(t, specs...)
 				}
-				hq := newVirtualSite(t, w, "hq-a", "hq", kind, ca)
-				a, b := newVirtualSite(t, w, "gd-a", "hq/gd", kind, ca), newVirtualSite(t, w, "gd-b", "hq/gd", kind, ca)
-				link := w.Link("hq", "hq/gd")
+				sites := lay(t, specs...)
+				link := sites["hq-a"].world.Link("hq", "hq/gd")
 				link.Shape(world.Mbit, 40*time.Millisecond)
 				before := len(bubbleGoroutines())
-				stopHQ, stopProvince := runVirtualGroup(t, nil, hq), runVirtualGroup(t, hq, a, b)
+				for _, sp := range specs {
+					sites[sp.name].start()
+				}
 				time.Sleep(10 * time.Second)
 
-				image := registrytest.NewImage(1, registrytest.Bytes(1, 1<<20))
-				registrytest.Push(t, hq.registry, "team/app", "1", image)
-				for _, s := range []*virtualSite{a, b} {
-					world.Eventually(t, 30*time.Minute, func() error {
-						_, err := s.registry.Resolve(t.Context(), "team/app", "1")
-						return err
-					})
-				}
+				digest := sites["hq-a"].push("team/app:1", image(mib, 1))
+				sites["gd-a"].shows("team/app:1", digest)
+				sites["gd-b"].shows("team/app:1", digest)
 
 				link.Silence() // so that nobody gets an answer to a goodbye
-				stopProvince()
-				stopHQ()
+				for _, sp := range slices.Backward(specs) {
+					sites[sp.name].stop()
+				}
 				if left := bubbleGoroutines(); len(left) != before {
 					t.Errorf("%d goroutines before, and now:\n%s", before, strings.Join(left, "\n\n"))
 				}
@@ -167,12 +81,11 @@ func waitsSoFar() map[string]int64 {
 // TestIdle bounds what agents cost while nothing happens. It is not parallel, because it profiles the process.
 func TestIdle(t *testing.T) {
 	const maxGoroutines, maxWakeUps = 90, 1050 // for each agent; the wake-ups are those of a minute
-	synctest.Test(t, func(t *testing.T) {
-		w := world.New(t, 1)
-		hq, city := newVirtualSite(t, w, "hq-a", "hq", "oci", ""), newVirtualSite(t, w, "sz-a", "hq/sz", "oci", "")
+	inWorldAlone(t, func(t *testing.T) {
+		sites := lay(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "sz-a", group: "hq/sz", fake: true})
 		others := len(bubbleGoroutines())
-		runVirtualGroup(t, nil, hq)
-		runVirtualGroup(t, hq, city)
+		sites["hq-a"].start()
+		sites["sz-a"].start()
 		time.Sleep(time.Minute)
 
 		before := waitsSoFar()

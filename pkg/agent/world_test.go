@@ -45,6 +45,11 @@ func TestMain(m *testing.M) {
 // subtests: see subtestInWorld.
 func inWorld(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
+	inWorldAlone(t, test)
+}
+
+// inWorldAlone is inWorld for a test that measures the whole process.
+func inWorldAlone(t *testing.T, test func(*testing.T)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Second) }) // a server of net/http lingers after it has closed a connection
 		n := &network{world: world.New(t, 1)}
@@ -60,7 +65,7 @@ func subtestInWorld(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { inWorld(t, test) })
 }
 
-// network is the world of one test. Clients, registries and most agents share its home host.
+// network is the world of one test. Clients, and servers that need no link, share its home host.
 type network struct {
 	world *world.World
 	home  *world.Host
@@ -78,8 +83,10 @@ func networkOf(t testing.TB) *network {
 	return n
 }
 
-func (n *network) addHost() *world.Host {
-	h := n.world.Host(fmt.Sprint("host", n.taken.Add(1)), "")
+func (n *network) addHost() *world.Host { return n.addHostAt(fmt.Sprint("host", n.taken.Add(1)), "") }
+
+func (n *network) addHostAt(name, place string) *world.Host {
+	h := n.world.Host(name, place)
 	n.hosts.Store(h.IP.String(), h)
 	return h
 }

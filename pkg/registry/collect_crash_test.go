@@ -16,7 +16,7 @@ import (
 
 // If a collection is interrupted at any step, the storage is consistent, and the next collection has the same
 // result.
-func TestCollect_CrashAtEachStep(t *testing.T) {
+func TestCollect_CrashAtEachStep_Long(t *testing.T) {
 	fill := func(t *testing.T, dir string) {
 		e := embedded(t, registry.EmbeddedConfig{Dir: dir, Grace: grace})
 		c := client(t, registry.Config{URL: e.URL()})

@@ -95,7 +95,7 @@ func (p *pusher) run(t *testing.T, c *registry.Client, until time.Time) map[stri
 
 // Clients push, move and delete tags while garbage is collected continuously and without a grace period. A
 // push may have to be repeated, but the image of a tag is always complete.
-func TestCollect_WhileClientsPush(t *testing.T) {
+func TestCollect_WhileClientsPush_Long(t *testing.T) {
 	const pushers = 4
 	dir := t.TempDir()
 	e := embedded(t, registry.EmbeddedConfig{Dir: dir})

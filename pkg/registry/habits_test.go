@@ -11,9 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
-// TestSuite_Habits runs the test suite with registries that each have a habit of another product. Habits of
+// TestSuite_Habits_Long runs the test suite with registries that each have a habit of another product. Habits of
 // no known product are only tested in long runs.
-func TestSuite_Habits(t *testing.T) {
+func TestSuite_Habits_Long(t *testing.T) {
 	for _, habits := range []map[string]registrytest.Habit{
 		registrytest.UploadHabits, registrytest.ManifestHabits, registrytest.TagHabits} {
 		for _, name := range slices.Sorted(maps.Keys(habits)) {

@@ -265,10 +265,10 @@ func (sc scenario) keeps(t testing.TB, dir, boot string) {
 	}
 }
 
-// TestCrash_EveryOperation copies the directory before each disk operation, as a kill at that point would
+// TestCrash_EveryOperation_Long copies the directory before each disk operation, as a kill at that point would
 // leave it. In further copies the spool and the cache, which are not synced, are damaged as by a power
 // failure, and the machine is restarted.
-func TestCrash_EveryOperation(t *testing.T) {
+func TestCrash_EveryOperation_Long(t *testing.T) {
 	t.Parallel()
 	sc := newScenario()
 	type crash struct {
@@ -460,8 +460,8 @@ func fastDir(t testing.TB) string {
 // finds nothing here. The number is odd, so that every kind of power failure is included.
 const shortStep = 7
 
-// TestFaults_EveryOperation makes each disk operation fail once, continues, and opens the directory again.
-func TestFaults_EveryOperation(t *testing.T) {
+// TestFaults_EveryOperation_Long makes each disk operation fail once, continues, and opens the directory again.
+func TestFaults_EveryOperation_Long(t *testing.T) {
 	t.Parallel()
 	sc := newScenario()
 	short := testing.Short() || raceEnabled

@@ -69,8 +69,8 @@ func troubled() *fabric {
 	return f
 }
 
-// TestPages tests the page in Chromium, which is started once.
-func TestPages(t *testing.T) {
+// TestPages_Long tests the page in Chromium, which is started once.
+func TestPages_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}

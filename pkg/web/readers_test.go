@@ -59,9 +59,9 @@ func (r *reading) Steer(_ context.Context, id, verb string) (*adminv1.SteerRollo
 	return &adminv1.SteerRolloutResponse{Rollout: &catalogv1.Rollout{Phase: "soaking"}}, nil
 }
 
-// TestPage_Readers: an approver has buttons, which ask before they act, and show the answer. A viewer has none. Who is
+// TestPage_Readers_Long: an approver has buttons, which ask before they act, and show the answer. A viewer has none. Who is
 // not logged in sees only where to do that.
-func TestPage_Readers(t *testing.T) {
+func TestPage_Readers_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs a browser")
 	}

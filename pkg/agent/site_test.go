@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"bytes"
@@ -28,8 +28,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/world"
-	"github.com/fanout-io/fanout/pkg/agent"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -37,8 +35,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// The tests in outside_*_test.go see agents as users do: through registries, the HTTP API and the AdminService.
-// Each site has a host of its own in virtual time. This file starts the sites and asks them.
+// This file starts sites, and asks them as users do: through registries, the HTTP API and the
+// AdminService. The tests in outside_*_test.go use that view. live_tree_test.go adds the view from inside an agent.
 
 const (
 	mib = 1 << 20
@@ -46,15 +44,6 @@ const (
 	chatter = 64 << 10
 	witness = "registry: {type: none}\n"
 )
-
-// outside runs a test in virtual time, and in parallel with other tests.
-func outside(t *testing.T, test func(*testing.T)) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Second) }) // a server of net/http lingers after it has closed a connection
-		test(t)
-	})
-}
 
 // spec describes a site. Its registry is embedded, unless extra, own or fake say otherwise.
 type spec struct {
@@ -65,12 +54,16 @@ type spec struct {
 	fake        bool   // its registry takes faults, has a login, and sends no notifications
 	harbor      bool   // with fake: the registry is a Harbor
 	webhooks    bool   // with harbor: it sends webhooks
+	atHome      bool   // it has no host of its own
 	timeouts    tree.Timeouts
+	prepare     func(*Agent) // is called before each run; it may be nil
 }
 
 type site struct {
 	spec
-	t        *testing.T
+	t        testing.TB
+	agent    *Agent         // the latest one
+	addrs    map[int]string // see addr
 	world    *world.World
 	host     *world.Host
 	dir      string
@@ -78,7 +71,7 @@ type site struct {
 	log      lockedBuffer
 
 	// kill resets the connections of the agent and stops it. killRegistry does so for a registry of its own.
-	kill, killRegistry func()
+	stop, kill, killRegistry func()
 
 	faulty   *world.Registry  // nil unless fake is set
 	registry *registry.Client // as a user sees it
@@ -110,54 +103,81 @@ func (l *lockedBuffer) reset() {
 	l.b.Reset()
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// start starts sites in a new world, and waits until they are ready.
-func start(t *testing.T, specs ...spec) map[string]*site {
+// start starts sites, and waits until they are ready.
+func start(t testing.TB, specs ...spec) map[string]*site {
 	t.Helper()
-	w, sites, groups := world.New(t, 1), map[string]*site{}, map[string][]*site{}
+	sites := lay(t, specs...)
 	for _, sp := range specs {
-		s := &site{spec: sp, t: t, world: w, host: w.Host(sp.name, sp.group), dir: t.TempDir()}
+		sites[sp.name].start()
+	}
+	for _, sp := range specs {
+		sites[sp.name].ready()
+	}
+	return sites
+}
+
+// lay prepares sites, but does not start their agents.
+func lay(t testing.TB, specs ...spec) map[string]*site {
+	t.Helper()
+	sites, groups := map[string]*site{}, map[string][]*site{}
+	for _, sp := range specs {
+		s := &site{spec: sp, t: t, dir: t.TempDir(), addrs: map[int]string{}}
+		if n := networkOf(t); n != nil && sp.atHome {
+			s.world, s.host = n.world, n.home
+		} else if n != nil {
+			s.world, s.host = n.world, n.addHostAt(sp.name, sp.group)
+		}
 		sites[sp.name], groups[sp.group] = s, append(groups[sp.group], s)
 	}
 	for _, sp := range specs {
-		s := sites[sp.name]
-		s.configure(groups[s.group], groups[path.Dir(s.group)])
-		s.start()
-	}
-	for _, s := range sites {
-		eventually(t, s.name+" is ready", func() error { _, err := s.get("/readyz?verbose"); return err })
+		sites[sp.name].configure(groups[sp.group], groups[path.Dir(sp.group)])
 	}
 	return sites
+}
+
+func (s *site) ready() {
+	s.t.Helper()
+	eventually(s.t, s.name+" is ready", func() error { _, err := s.get("/readyz?verbose"); return err })
+}
+
+// addr returns the address of one of the site's ports. On the home host, a free port takes its place.
+func (s *site) addr(port int) string {
+	if !s.atHome {
+		return s.host.Addr(port)
+	}
+	if s.addrs[port] == "" {
+		s.addrs[port] = freeAddr(s.t)
+	}
+	return s.addrs[port]
 }
 
 // configure prepares the configuration, the registry and the clients of a site.
 func (s *site) configure(members, parents []*site) {
 	var raft, above []string
 	for _, m := range members {
-		raft = append(raft, fmt.Sprintf("%s: %q", m.name, m.host.Addr(7400)))
+		raft = append(raft, fmt.Sprintf("%s: %q", m.name, m.addr(7400)))
 	}
 	for _, p := range parents {
-		above = append(above, strconv.Quote(p.host.Addr(7401)))
+		above = append(above, strconv.Quote(p.addr(7401)))
 	}
-	sockets, err := os.MkdirTemp("", "") // a path below t.TempDir can be longer than the system allows
-	must(s.t, err)
-	s.t.Cleanup(func() { _ = os.RemoveAll(sockets) })
+	sock := socket(s.t)
 	s.settings = fmt.Sprintf("site: %s\ngroup: %s\ndataDir: %s/data\nraft: {listen: %q, members: {%s}}\n"+
-		"fabric: {listen: %q, socket: %s/s, parents: [%s]}\nhttp: {listen: %q}\n%s",
-		s.name, s.group, s.dir, s.host.Addr(7400), strings.Join(raft, ", "),
-		s.host.Addr(7401), sockets, strings.Join(above, ", "), s.host.Addr(7402), s.extra)
+		"fabric: {listen: %q, socket: %s, parents: [%s]}\nhttp: {listen: %q}\n%s",
+		s.name, s.group, s.dir, s.addr(7400), strings.Join(raft, ", "),
+		s.addr(7401), sock, strings.Join(above, ", "), s.addr(7402), s.extra)
 
-	user := s.host.Env()
+	user := envAt(s.t, s.addr(7401))
 	once := user.Transport()
 	once.DisableKeepAlives = true
 	s.http = &http.Client{Transport: once}
-	client := registry.Config{URL: "http://" + s.host.Addr(5000), Transport: once}
+	client := registry.Config{URL: "http://" + s.addr(5000), Transport: once}
 	switch {
 	case s.fake:
 		kind, knobs := "oci", harbortest.Knobs{Plain: true}
@@ -166,7 +186,7 @@ func (s *site) configure(members, parents []*site) {
 		}
 		fake := harbortest.Config{Knobs: knobs}
 		if s.webhooks {
-			fake.HookURL = "http://" + s.host.Addr(7402) + "/hooks/harbor"
+			fake.HookURL = "http://" + s.addr(7402) + "/hooks/harbor"
 		}
 		s.faulty = s.host.Registry(fake)
 		client.URL, client.Username = s.faulty.URL, s.faulty.Username()
@@ -178,14 +198,15 @@ func (s *site) configure(members, parents []*site) {
 	case s.own:
 		s.startRegistry(true)
 		s.settings += fmt.Sprintf("registry: {type: oci, url: %q}\n", client.URL)
-	case !strings.Contains(s.extra, witness):
-		s.settings += fmt.Sprintf("registry: {type: embedded, listen: %q%s}\n", s.host.Addr(5000), s.keys)
+	case !strings.Contains(s.extra, "registry:"):
+		s.settings += fmt.Sprintf("registry: {type: embedded, listen: %q%s}\n", s.addr(5000), s.keys)
 	}
+	var err error
 	s.registry, err = registry.New(client)
 	must(s.t, err)
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return user.Dial(ctx, "unix", sockets+"/s")
+			return user.Dial(ctx, "unix", sock)
 		}))
 	must(s.t, err)
 	s.t.Cleanup(func() { _ = conn.Close() })
@@ -194,45 +215,62 @@ func (s *site) configure(members, parents []*site) {
 
 type runner interface{ Run(context.Context) error }
 
-// spawn runs a server in a process of the site's host, until the test ends or kill is called.
-func (s *site) spawn(create func(*env.Env) (runner, error)) (kill func()) {
+// spawn runs a server in a process of the site's host, until the test ends, or it is stopped or killed.
+func (s *site) spawn(create func(*env.Env) (runner, error)) (stop, kill func()) {
 	s.t.Helper()
-	p := s.host.Process()
-	server, err := create(p.Env)
+	e, cutOff := env.Real(), func() {}
+	if s.host != nil {
+		p := s.host.Process()
+		e, cutOff = p.Env, p.Kill
+		defer synctest.Wait() // until it listens
+	}
+	server, err := create(e)
 	must(s.t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- server.Run(ctx) }()
 	var once sync.Once
-	s.t.Cleanup(func() {
+	stop = func() {
 		once.Do(func() {
 			cancel()
 			if err := <-done; err != nil {
 				s.t.Errorf("%s: %v", s.name, err)
 			}
 		})
-	})
-	synctest.Wait() // until it listens
-	return func() { once.Do(func() { p.Kill(); cancel(); <-done }) }
+	}
+	s.t.Cleanup(stop)
+	return stop, func() { once.Do(func() { cutOff(); cancel(); <-done }) }
 }
 
 func (s *site) start() {
 	s.t.Helper()
-	cfg, err := config.Parse("test.yaml", []byte(s.settings), func(string) (string, bool) { return "", false })
-	must(s.t, err)
-	s.kill = s.spawn(func(e *env.Env) (runner, error) {
-		logger := slog.New(slog.NewJSONHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		return agent.New(cfg, agent.Options{Version: "test", Env: e, Logger: logger, Timeouts: s.timeouts})
+	s.stop, s.kill = s.spawn(func(e *env.Env) (_ runner, err error) {
+		opts := Options{Version: "test", Env: e, Timeouts: s.timeouts}
+		if !s.atHome { // nothing reads the others, and a benchmark would measure them
+			opts.Logger = slog.New(slog.NewJSONHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		}
+		if s.agent, err = New(parseConfig(s.t, s.settings), opts); err == nil && s.prepare != nil {
+			s.prepare(s.agent)
+		}
+		return s.agent, err
 	})
+}
+
+// restartWith restarts the agent with a text in its configuration replaced.
+func (s *site) restartWith(old, replacement string) {
+	s.t.Helper()
+	s.stop()
+	s.settings = strings.Replace(s.settings, old, replacement, 1)
+	s.start()
 }
 
 // startRegistry starts the registry of a site that has its own.
 func (s *site) startRegistry(notifies bool) {
 	s.t.Helper()
-	s.killRegistry = s.spawn(func(e *env.Env) (runner, error) {
-		cfg := registry.EmbeddedConfig{Dir: filepath.Join(s.dir, "registry"), Listen: s.host.Addr(5000), Env: e}
+	_, s.killRegistry = s.spawn(func(e *env.Env) (runner, error) {
+		cfg := registry.EmbeddedConfig{Dir: filepath.Join(s.dir, "registry"), Listen: s.addr(5000), Env: e}
 		if notifies {
-			cfg.HookURL = "http://" + s.host.Addr(7402) + "/hooks/distribution"
+			cfg.HookURL = "http://" + s.addr(7402) + "/hooks/distribution"
 		}
 		return registry.NewEmbedded(cfg)
 	})
@@ -241,7 +279,7 @@ func (s *site) startRegistry(notifies bool) {
 // linkTo returns the link whose direction Forward leads to another site.
 func (s *site) linkTo(other *site) *world.Link { return s.world.Link(s.name, other.name) }
 
-func eventually(t *testing.T, what string, check func() error) {
+func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	world.Eventually(t, 2*time.Minute, func() error {
 		if err := check(); err != nil {
@@ -328,7 +366,7 @@ func (s *site) gone(ref string) error {
 
 // get reads a page of the agent.
 func (s *site) get(page string) (string, error) {
-	resp, err := s.http.Get("http://" + s.host.Addr(7402) + page)
+	resp, err := s.http.Get("http://" + s.addr(7402) + page)
 	if err != nil {
 		return "", err
 	}

@@ -1,0 +1,284 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// masters is a headquarters of two registries and a witness, with a province.
+type masters struct {
+	a, b, w, gd *site
+	pushed      map[string]string // what all registries should show
+}
+
+// startMasters starts the sites with registries of one kind.
+func startMasters(t *testing.T, kind spec) *masters {
+	as := func(name, group string) spec { kind.name, kind.group = name, group; return kind }
+	all := start(t, as("hq-a", "hq"), as("hq-b", "hq"), spec{name: "hq-w", group: "hq", extra: witness}, as("gd-a", "hq/gd"))
+	return &masters{all["hq-a"], all["hq-b"], all["hq-w"], all["gd-a"], map[string]string{}}
+}
+
+func (m *masters) push(at *site, ref string) { m.pushed[ref] = at.push(ref, image(1<<10, 1)) }
+
+func (m *masters) equal(sites ...*site) {
+	m.a.t.Helper()
+	for _, s := range sites {
+		for ref, digest := range m.pushed {
+			s.shows(ref, digest)
+		}
+	}
+}
+
+// settled waits until all sites show all that was pushed, and headquarters says so.
+func (m *masters) settled() {
+	m.a.t.Helper()
+	m.equal(m.a, m.b, m.gd)
+	for ref, digest := range m.pushed {
+		m.a.quiet(ref, digest)
+	}
+}
+
+// lead makes the site the root of its group.
+func (s *site) lead() {
+	s.t.Helper()
+	eventually(s.t, s.name+" leads", func() error {
+		if s.agent.Node.IsRoot() {
+			return nil
+		}
+		_, err := s.admin.Lead(s.t.Context(), &adminv1.LeadRequest{Site: s.name})
+		return errors.Join(err, errors.New("not yet"))
+	})
+}
+
+// lists returns an error unless a digest is listed as the loser of a conflict.
+func (s *site) lists(loser string) error {
+	got, err := s.admin.Conflicts(s.t.Context(), &adminv1.ConflictsRequest{})
+	for _, c := range got.GetConflicts() {
+		if c.GetLoser().GetDigest() == loser {
+			return nil
+		}
+	}
+	return errors.Join(err, fmt.Errorf("%s has lost no conflict: %v", loser, got))
+}
+
+// Any one process may be down, at the root or not. What is pushed meanwhile is published by a working master. When the
+// process is back, all registries become equal without any command, and no conflict is listed.
+func TestTwoMastersAnyOneDown(t *testing.T) { inWorld(t, testTwoMastersAnyOneDown) }
+
+func testTwoMastersAnyOneDown(t *testing.T) {
+	m := startMasters(t, spec{own: true})
+	const moving, fixed = "app/web:latest", "app/web:fixed"
+	m.push(m.a, moving)
+	m.push(m.a, fixed)
+	m.settled()
+	for _, root := range []*site{m.a, m.b} {
+		without := func(what string, stop, start func(), working ...*site) {
+			t.Logf("%s is down, and %s was the root", what, root.name)
+			root.lead()
+			stop()
+			for _, at := range working {
+				m.push(at, fmt.Sprintf("app/%s:%s-%s", what, at.name, root.name))
+			}
+			m.push(working[0], moving)
+			m.equal(append(working, m.gd)...)
+			start()
+			m.settled()
+			m.b.hasNoConflicts()
+		}
+		notify := func(on bool) { m.a.killRegistry(); m.a.startRegistry(on) }
+		without("registry", m.a.killRegistry, func() { m.a.startRegistry(true) }, m.b)
+		without("agent", m.a.kill, func() {
+			notify(false) // only a sweep can find these
+			m.push(m.a, "app/unheard:"+root.name)
+			m.push(m.a, fixed)
+			notify(true)
+			m.a.start()
+		}, m.b)
+		without("witness", m.w.kill, func() {
+			root.doctorSays("quorum", "warn", "3 members", "hq-w can't be reached now", "while one more is down, nothing is published")
+			m.w.start()
+		}, m.a, m.b)
+	}
+	eventually(t, "the metrics say how many follow the root, and how far each is", func() error {
+		for _, s := range []*site{m.a, m.b, m.w} {
+			connected, revision := sum("fanout_tree_members_connected", s), sum("fanout_tree_revision", s)
+			if connected != 3*sum("fanout_tree_root", s) || revision != sum("fanout_tree_head_revision", m.a) || revision == 0 {
+				return fmt.Errorf("%s has %v members and revision %v", s.name, connected, revision)
+			}
+		}
+		return nil
+	})
+}
+
+// A tag moves from master to master and back to what it showed before, while every registry sends notifications, sweeps
+// run, and an agent is killed after it has put the tag. The catalog has exactly one revision for each push.
+func TestLoopsAreImpossible(t *testing.T) { inWorld(t, testLoopsAreImpossible) }
+
+func testLoopsAreImpossible(t *testing.T) {
+	m := startMasters(t, spec{own: true, extra: "sweep: {interval: 1s}\n"})
+	first, second := image(1<<10, 1), image(1<<10, 1)
+	move := func(at *site, img registrytest.Image) {
+		m.pushed["app/web:latest"] = at.push("app/web:latest", img)
+		m.settled()
+	}
+	move(m.a, first)
+	move(m.b, second)
+	move(m.a, first) // hq-b showed it before, and its own agent put it
+	m.b.kill()
+	m.b.start()
+	m.b.ready()
+	move(m.b, second)
+	m.gd.kill()
+	m.gd.start()
+	m.gd.ready()
+	time.Sleep(6 * time.Second) // for some sweeps
+	for _, s := range []*site{m.a, m.b, m.gd} {
+		if revision := sum("fanout_tree_revision", s); revision != 4 {
+			t.Errorf("%s is at revision %v after 4 pushes", s.name, revision)
+		}
+	}
+}
+
+// An agent comes back with an empty disk beside an unchanged registry. Content that is there does not cross a link again.
+// Old tags are not treated as pushes, but what was pushed meanwhile is.
+func TestAgentsDataLost(t *testing.T) { inWorld(t, testAgentsDataLost) }
+
+func testAgentsDataLost(t *testing.T) {
+	m := startMasters(t, spec{own: true})
+	lose := func(s *site) { s.kill(); must(t, os.RemoveAll(filepath.Join(s.dir, "data"))) }
+	for i := range 4 {
+		ref := fmt.Sprintf("app/web-%d:1", i)
+		m.pushed[ref] = m.a.push(ref, image(2*chatter, 1))
+	}
+	m.settled()
+
+	// A province, with a tag that was changed there meanwhile, and one that headquarters never had.
+	local := m.gd.push("local/x:1", image(1<<10, 1))
+	lose(m.gd)
+	m.gd.push("app/web-0:1", image(1<<10, 1))
+	carried := meter(t, m.a.world.Link("hq", "hq/gd"))
+	m.gd.start()
+	m.settled()
+	carried(0, 0)
+	m.gd.shows("local/x:1", local)
+
+	// A member of headquarters: one tag was pushed elsewhere meanwhile, one here.
+	lose(m.b)
+	time.Sleep(3 * time.Second) // so that the times of the pushes decide
+	m.push(m.a, "app/web-1:1")
+	m.equal(m.gd)
+	m.push(m.b, "app/web-2:1")
+	m.b.start()
+	m.settled()
+}
+
+// A tag is pushed at one master, and a moment later at the other, while the first push is on its way there, is being put,
+// or was put. All sites end with the later push, or it is listed as a conflict. It never just disappears.
+func TestNoPushIsLostBetweenTwoMasters(t *testing.T) { inWorld(t, testNoPushIsLost) }
+
+func testNoPushIsLost(t *testing.T) {
+	m := startMasters(t, spec{own: true})
+	m.a.world.Link(world.Anywhere, world.Anywhere).Shape(0, time.Millisecond)
+	later := map[string]string{}
+	for i := range 20 {
+		ref := fmt.Sprint("app/web:", i)
+		if i%2 == 0 {
+			m.push(m.a, ref) // half of the tags exist already
+		}
+		m.push(m.a, ref)
+		time.Sleep(time.Duration(i) * time.Millisecond)
+		later[ref] = m.b.push(ref, image(1<<10, 1))
+	}
+	time.Sleep(10 * time.Second)
+	for ref, digest := range later {
+		if m.a.lists(digest) != nil {
+			m.pushed[ref] = digest
+		}
+	}
+	m.settled()
+}
+
+func putsTag(r *http.Request) bool { return harbortest.On(http.MethodPut, "/app/web/manifests/1")(r) }
+
+// A master's agent is about to put the tag of a push at the other master. At that moment, a client pushes the tag here and
+// publishes it. The agent's put overwrites that push, but all registries end with it.
+func TestPublishDuringADelivery(t *testing.T) { inWorld(t, testPublishDuringADelivery) }
+
+func testPublishDuringADelivery(t *testing.T) {
+	const ref = "app/web:1"
+	m, g := startGatedMasters(t)
+	waiting := make(chan struct{})
+	once := sync.OnceFunc(func() { close(waiting) })
+	g.refuses(func(r *http.Request) bool {
+		if putsTag(r) {
+			once()
+			time.Sleep(3 * time.Second)
+		}
+		return false
+	})
+	m.push(m.a, ref)
+	<-waiting
+	g.refuses(nil)
+	m.push(m.b, ref)
+	eventually(t, "publish answers with what was pushed there", func() error {
+		answers, err := m.b.publishes(&adminv1.PublishRequest{Ref: ref})
+		if !slices.ContainsFunc(answers, func(p *adminv1.PublishResponse) bool { return p.GetDigest() == m.pushed[ref] }) {
+			return errors.Join(err, fmt.Errorf("it answers %v", answers))
+		}
+		return err
+	})
+	time.Sleep(3 * time.Second)
+	m.settled()
+}
+
+// startGatedMasters puts a gate between the agent hq-b and its registry, and delivers app/web:1.
+func startGatedMasters(t *testing.T) (*masters, *gate) {
+	m := startMasters(t, spec{own: true})
+	direct := "http://" + m.b.addr(5000)
+	g := newGate(t, direct)
+	m.b.restartWith(direct, g.url)
+	m.b.ready()
+	m.push(m.a, "app/web:1")
+	m.settled()
+	return m, g
+}
+
+// A conflict is resolved while a master still shows the push that lost, because its registry accepts no tags. At each
+// attempt, its agent sees the two pushes again, but must not list them again, or take the loser for a new push.
+func TestResolvedConflictStaysResolved(t *testing.T) { inWorld(t, testResolvedConflict) }
+
+func testResolvedConflict(t *testing.T) {
+	const ref = "app/web:1"
+	m, g := startGatedMasters(t)
+	m.a.lead()
+	m.b.kill()
+	m.push(m.a, ref)
+	lost := m.b.push(ref, image(1<<10, 1))
+	m.equal(m.gd)
+	var refused atomic.Int64
+	g.refuses(func(r *http.Request) bool { return putsTag(r) && refused.Add(1) > 0 })
+	m.b.start()
+	eventually(t, "the conflict is listed", func() error { return m.a.lists(lost) })
+	_, err := m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref, Keep: m.pushed[ref]})
+	must(t, err)
+	refused.Store(0)
+	until(t, "hq-b has tried again", func() bool { return refused.Load() >= 3 })
+	m.a.hasNoConflicts()
+	g.refuses(nil)
+	m.settled()
+	m.a.hasNoConflicts()
+}

@@ -1,0 +1,228 @@
+package agent
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// meter returns a function that checks what a link has carried downward from now on: some content, and perhaps a part of
+// it again.
+func meter(t *testing.T, l *world.Link) func(content, again int64) {
+	before := l.Forward.Bytes()
+	return func(content, again int64) {
+		t.Helper()
+		if n := l.Forward.Bytes() - before; n < content || n > content+content/256+again+chatter {
+			t.Errorf("the link has carried %d bytes for %d of content", n, content)
+		}
+	}
+}
+
+func (s *site) fallBackTo(parent *site) {
+	s.restartWith("parents: [", fmt.Sprintf("fallbackParents: [%q], parents: [", parent.addr(7401)))
+}
+
+func (s *site) attachedTo(parent string) {
+	s.t.Helper()
+	until(s.t, s.name+" is attached to "+parent, func() bool { return s.agent.Node.Roster().Parent == parent })
+}
+
+// A whole province is down. Its city attaches to headquarters, gets what is pushed, and returns to the province when that is
+// back. The city's records are not sent again, and no content is transferred twice, whatever its route.
+func TestFallbackParents(t *testing.T) { inWorld(t, testFallbackParents) }
+
+func testFallbackParents(t *testing.T) {
+	const size = 256 << 10
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
+		spec{name: "sz-a", group: "hq/gd/sz", extra: "subscribe: {repositories: [\"app/**\"]}\n"})
+	hq, a, b, city := all["hq-a"], all["gd-a"], all["gd-b"], all["sz-a"]
+	city.fallBackTo(hq)
+	pushed := map[string]string{}
+	publish := func(n uint64) {
+		ref := fmt.Sprint("app/web:", n)
+		pushed[ref] = hq.push(ref, registrytest.NewImage(n, registrytest.Bytes(0, size), registrytest.Bytes(n, size)))
+		city.shows(ref, pushed[ref])
+	}
+	publish(1)
+	hq.quiet("app/web:1", pushed["app/web:1"])
+
+	a.kill()
+	b.kill()
+	carried := meter(t, hq.linkTo(city))
+	city.attachedTo("hq")
+	publish(2)
+	publish(3)
+	carried(2*size, 0) // the layer that they share with the first image is there already
+
+	a.start()
+	b.start()
+	city.attachedTo("hq/gd")
+	for ref, digest := range pushed {
+		a.shows(ref, digest)
+		b.shows(ref, digest)
+		hq.quiet(ref, digest)
+	}
+	carried = meter(t, hq.world.Link("hq/gd", "hq/gd/sz"))
+	publish(4)
+	carried(size, 0)
+	if n := sum("fanout_tree_resyncs_sent_total", hq, a, b); n != 0 {
+		t.Errorf("%v resyncs were sent", n)
+	}
+}
+
+// A district whose city is down attaches to the province, which has some repositories that the district doesn't want, and
+// lacks others. The district gets exactly what it asks for. It keeps its tags all the time, also when it returns to the
+// city, which doesn't know what was requested meanwhile.
+func TestFallbackParentWithAnotherScope(t *testing.T) { inWorld(t, testFallbackScope) }
+
+func testFallbackScope(t *testing.T) {
+	const size, onlyWeb = 256 << 10, "subscribe: {repositories: [app/web]}\n"
+	all := start(t, spec{name: "hq-a", group: "hq"},
+		spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {repositories: [\"app/**\"]}\n"},
+		spec{name: "sz-a", group: "hq/gd/sz", extra: onlyWeb}, spec{name: "ft-a", group: "hq/gd/sz/ft", extra: onlyWeb, fake: true})
+	hq, province, city, district := all["hq-a"], all["gd-a"], all["sz-a"], all["ft-a"]
+	district.fallBackTo(province)
+	district.faulty.OnMove(func(ref, digest string) {
+		if digest == "" && (ref == "app/web:1" || ref == "db/x:1") {
+			t.Errorf("the district has removed %s", ref)
+		}
+	})
+	publish := func(ref string, at ...*site) string {
+		digest := hq.push(ref, image(size, 1))
+		for _, s := range at {
+			s.shows(ref, digest)
+		}
+		return digest
+	}
+	web, _, db := publish("app/web:1", district, city, province), publish("app/api:1", province), publish("db/x:1")
+
+	city.kill()
+	fromHQ, fromProvince := meter(t, hq.linkTo(province)), meter(t, province.linkTo(district))
+	resubscribe(`{repositories: [app/web, "db/**"]}`, district)
+	district.attachedTo("hq/gd")
+	district.shows("db/x:1", db)
+	province.shows("db/x:1", db)
+	fromHQ(size, 0)
+	fromProvince(size, 0)
+	publish("app/api:2", province)
+	publish("app/web:2", district, province)
+	must(t, district.gone("app/api:1"))
+	must(t, district.gone("app/api:2"))
+
+	fromCity := meter(t, city.linkTo(district))
+	city.start()
+	district.attachedTo("hq/gd/sz")
+	city.shows("db/x:1", db)
+	publish("app/web:2", district, city)
+	hq.quiet("db/x:1", publish("db/x:1", district))
+	hq.quiet("app/web:1", web)
+	fromCity(2*size, 0)
+	if found := district.differences(&adminv1.VerifyRequest{Site: district.name}); found != nil {
+		t.Error(found)
+	}
+}
+
+// carrierOf waits until the site reports a carrier of a group other than a given one, and returns its name.
+func (s *site) carrierOf(group, but string) (name string) {
+	s.t.Helper()
+	until(s.t, group+" has a carrier that is not "+but, func() bool {
+		name = s.groups()[group].GetCarrier()
+		return name != "" && name != but
+	})
+	return name
+}
+
+// In a province of three, the root's registry fails, then the carrier's agent in the middle of a blob, and then its
+// registry. Each time another member becomes the carrier, and only what was in flight crosses the link again.
+func TestCarrierLost(t *testing.T) { inWorld(t, testCarrierLost) }
+
+func testCarrierLost(t *testing.T) {
+	const group, size, inFlight = "hq/gd", 6 * mib, 6 * store.PieceSize
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: group, own: true},
+		spec{name: "gd-b", group: group, own: true}, spec{name: "gd-c", group: group, own: true})
+	hq, province, link := all["hq-a"], []*site{all["gd-a"], all["gd-b"], all["gd-c"]}, all["hq-a"].world.Link("hq", group)
+	link.Shape(8*world.Mbit, 5*time.Millisecond)
+	arrives := func(ref, digest string, down *site, start func(*site)) {
+		for _, s := range slices.DeleteFunc(slices.Clone(province), func(s *site) bool { return s == down }) {
+			s.shows(ref, digest)
+		}
+		start(down)
+		down.shows(ref, digest)
+		hq.quiet(ref, digest)
+	}
+	startRegistry := func(s *site) { s.startRegistry(true) }
+
+	hq.quiet("app/web:0", hq.push("app/web:0", image(1<<10, 1)))
+	root := all[hq.carrierOf(group, "")]
+	if !root.agent.Node.IsRoot() {
+		t.Errorf("the carrier %s is not the root", root.name)
+	}
+	root.killRegistry()
+	hq.carrierOf(group, root.name)
+	carried := meter(t, link)
+	arrives("app/web:1", hq.push("app/web:1", image(mib/4, 1)), root, startRegistry)
+	carried(mib/4, 0)
+
+	for i, fault := range []struct{ kill, start func(*site) }{
+		{func(s *site) { s.kill() }, (*site).start}, {func(s *site) { s.killRegistry() }, startRegistry},
+	} {
+		carrier, ref, carried := all[hq.carrierOf(group, "")], fmt.Sprint("app/big:", i), meter(t, link)
+		before, digest := link.Forward.Bytes(), hq.push(ref, image(size, 1))
+		until(t, "half has crossed", func() bool { return link.Forward.Bytes() > before+size/2 })
+		fault.kill(carrier)
+		hq.carrierOf(group, carrier.name)
+		arrives(ref, digest, carrier, fault.start)
+		carried(size, inFlight)
+	}
+}
+
+// A witness leads a province only while no registry there works. Then it transfers leadership. Meanwhile a member whose
+// registry is down passes images on to the city.
+func TestWitnessRootOfAProvince(t *testing.T) { inWorld(t, testWitnessRoot) }
+
+func testWitnessRoot(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", own: true},
+		spec{name: "gd-b", group: "hq/gd", own: true}, spec{name: "gd-w", group: "hq/gd", extra: witness},
+		spec{name: "sz-a", group: "hq/gd/sz"})
+	hq, a, b, w := all["hq-a"], all["gd-a"], all["gd-b"], all["gd-w"]
+	a.lead()
+	hq.treeSays("gd-a", "synced")
+	hq.treeSays("gd-w", "witness")
+	if _, err := w.admin.Lead(t.Context(), &adminv1.LeadRequest{Site: w.name}); err == nil {
+		t.Error("a witness may lead while registries work")
+	}
+	for _, s := range []*site{a, b} {
+		s.killRegistry()
+		hq.treeSays(s.name, "degraded", "registry: ")
+	}
+	w.lead()
+	digest := hq.push("app/web:1", image(1<<10, 1))
+	all["sz-a"].shows("app/web:1", digest)
+	hq.carrierOf("hq/gd", w.name)
+	b.startRegistry(true)
+	until(t, "gd-b leads and carries", func() bool { return b.agent.Node.IsRoot() && hq.carrierOf("hq/gd", "") == b.name })
+	b.shows("app/web:1", digest)
+	a.startRegistry(true)
+	a.shows("app/web:1", digest)
+	must(t, says(w.log.String(), "a witness transfers its leadership"))
+}
+
+// A group without any registry still passes content on to the groups below, and each link carries it once.
+func TestGroupOfWitnesses(t *testing.T) { inWorld(t, testGroupOfWitnesses) }
+
+func testGroupOfWitnesses(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-w", group: "hq/gd", extra: witness},
+		spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "gz-a", group: "hq/gd/gz"})
+	carried := meter(t, all["hq-a"].linkTo(all["gd-w"]))
+	digest := all["hq-a"].push("app/web:1", image(mib, 2))
+	all["sz-a"].shows("app/web:1", digest)
+	all["gz-a"].shows("app/web:1", digest)
+	carried(2*mib, 0)
+}
