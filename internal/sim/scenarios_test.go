@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -276,5 +278,31 @@ func TestSubscriptionBeyondItsGrant(t *testing.T) {
 		s.publish(r, f, s.newImage(r, f, 1<<10))
 		s.sleep(10 * time.Second)
 		s.converge()
+	})
+}
+
+// TestCrashAsAHeldTagMoves: an agent puts a tag at the end of a freeze, and dies before it can store that. The hold must
+// still end.
+func TestCrashAsAHeldTagMoves(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.holds = time.Minute
+		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1}).sites[0]
+		s.start()
+		r, f, moved := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1"), make(chan struct{})
+		city.fake.OnMove(func(name, _ string) {
+			if name == f.name {
+				close(moved)
+			}
+		})
+		until := timestamppb.New(time.Now().Add(10 * time.Second))
+		_, err := ask(city.group, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
+		s.must(err)
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		<-moved
+		city.crash(false)
+		city.fake.OnMove(city.checkMove)
+		s.must(unless(s.holdsEnded() != nil, "the image was not held"))
+		city.boot()
+		s.until("the hold has ended", s.holdsEnded)
 	})
 }

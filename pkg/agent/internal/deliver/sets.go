@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -76,6 +77,23 @@ func (dr *Deliverer) moveInTurn(
 	}
 	slices.SortFunc(set, func(x, y *move) int { return cmp.Or(cmp.Compare(x.phase, y.phase), x.ref.Compare(y.ref)) })
 	return set, dr.applyPhases(ctx, rollout, records, set)
+}
+
+// FinishMove stores that a record is delivered, if the agent has put its tag and then ended or got no answer. It takes
+// the turn, since a set that is still moving may put the tag back.
+func (dr *Deliverer) FinishMove(ctx context.Context, rec *catalogv1.Record) error {
+	if err := dr.sets.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer dr.sets.turn.Unlock()
+	ref, since := catalog.RefOf(rec), time.Now()
+	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
+		return err
+	}
+	if shown, err := dr.Registry.Observe(ctx, ref); err != nil || shown != catalog.TagDigest(rec) {
+		return cmp.Or(err, causes.ErrChanged)
+	}
+	return dr.Refs.Delivered(rec, since)
 }
 
 // applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.

@@ -66,6 +66,7 @@ type Content interface {
 
 // Deliverer changes tags in the registry. *deliver.Deliverer implements it.
 type Deliverer interface {
+	FinishMove(ctx context.Context, rec *catalogv1.Record) error
 	CheckTurn(context.Context, *catalogv1.Record) error
 	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
 	Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error

@@ -335,7 +335,7 @@ func TestFollower_QueuesOnlyNewRecords(t *testing.T) {
 		node := watchedTree{changed: make(chan struct{})}
 		f := &Follower{
 			Config: s.Config, Node: node, Desired: s.Desired, Refs: s.Refs, Names: &naming.Names{}, Queue: s.Queue,
-			SweptBefore: func() bool { return false }, Report: s.Report, Events: s.Events, Logger: s.Logger,
+			Store: s.Store, SweptBefore: func() bool { return false }, Report: s.Report, Events: s.Events, Logger: s.Logger,
 		}
 		go f.FollowCatalog(t.Context())
 		synctest.Wait()

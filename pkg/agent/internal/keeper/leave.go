@@ -116,6 +116,12 @@ func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
 			return err
 		}
 	}
+	if st := f.state; st.Intent != "" && st.Intent == f.ours && f.ours == catalog.TagDigest(f.rec) &&
+		st.IntentRevision == f.rec.GetRevision() {
+		if err := k.Deliverer.FinishMove(ctx, f.rec); err != nil {
+			return err
+		}
+	}
 	k.markDone(f)
 	return nil
 }
