@@ -174,6 +174,7 @@ func (s *sim) promote(req *adminv1.StartRolloutRequest) (id string) {
 		id, asked = resp.GetRollout().GetId(), true
 		return err
 	})
+	s.must(unless(id != "", "explained: promote has succeeded without a rollout"))
 	s.say("rollout %s promotes %v", id, req.GetRefs())
 	return id
 }

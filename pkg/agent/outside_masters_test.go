@@ -12,7 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -281,4 +284,19 @@ func testResolvedConflict(t *testing.T) {
 	g.refuses(nil)
 	m.settled()
 	m.a.hasNoConflicts()
+}
+
+// A root can lose its leadership during a command, and then still answers from its own catalog.
+func TestChangeIsSeenByItsProposer(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		m := startMasters(t, spec{fake: true})
+		m.a.lead()
+		m.a.linkTo(m.b).Shape(0, 10*time.Millisecond)
+		freeze := &catalogv1.Freeze{Group: "hq", Until: timestamppb.New(time.Now().Add(time.Hour))}
+		must(t, m.b.agent.member.Change(t.Context(), "test",
+			&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}}}))
+		if m.b.agent.Node.Catalog().Freeze() == nil {
+			t.Error("the member does not have its own change")
+		}
+	})
 }

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -18,7 +19,7 @@ const ChangeTries = 5
 const ProposeTimeout = 15 * time.Second
 
 // Change proposes a change of the catalog that has no record as its result. It succeeds if nothing would
-// change.
+// change. Otherwise this member's catalog has the change when it succeeds.
 func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
 	_, err := m.ChangeOrReason(ctx, actor, c)
 	return err
@@ -38,6 +39,11 @@ func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*c
 		}
 		if r.Err != nil {
 			return "", r.Err
+		}
+	}
+	if !m.IsRoot() { // also one that was the root when the command came
+		if err := m.Sync(ctx); err != nil {
+			return "", fmt.Errorf("the change is made, but this member has not applied it yet: %w", err)
 		}
 	}
 	return "", nil
