@@ -160,6 +160,7 @@ func provinceLies(t *testing.T, h *hostile) {
 		})
 	}
 	first := push(t, hq, "app/web:1", image(t, 1<<10, 1))
+	shows(t, sz, "app/web:1", first)
 	says("delivered", first)
 
 	found, err := remote.Head(reference(t, hq, "app/web:2"))

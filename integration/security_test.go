@@ -90,6 +90,12 @@ func TestSecurity(t *testing.T) {
 			return nil
 		})
 	}
+	eventually(t, "headquarters reaches the city", func() error {
+		if out, code := h.as("alice", "hq-a", "thaw", "hq/gd/sz"); code != 0 { // it changes nothing
+			return errors.New(string(out))
+		}
+		return nil
+	})
 	rows := securityRows(t)
 	for row, attack := range attacks {
 		if !rows[row] {

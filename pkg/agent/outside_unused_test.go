@@ -64,6 +64,7 @@ func TestBudgetsWithoutALink(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq, rate := sites["hq"], []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
 		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
+		until(t, "the catalog has the city", func() bool { _, ok := hq.agent.Node.Catalog().Group("hq/gd/sz"); return ok })
 		for _, c := range []struct {
 			groups         string
 			link, children []*catalogv1.RatePeriod
