@@ -35,6 +35,9 @@ func testScrubByRepository(t *testing.T) {
 		if rest := slices.Collect(x.ScrubList(t.Context(), item.Prefix+item.Digest, "")); len(rest) != len(all)-i-1 {
 			t.Errorf("%d of %d items follow item %d", len(rest), len(all), i)
 		}
+		if item.Due >= 1 || i > 0 && item.Due <= all[i-1].Due {
+			t.Errorf("item %d has no time of its own: %v", i, item.Due)
+		}
 		if len(item.Repos) != 1 || !w.Check(t.Context(), item) {
 			t.Errorf("%+v was not checked", item)
 		}

@@ -33,6 +33,8 @@ type ScrubState struct {
 	Ends time.Time `json:"ends"`
 	// At is the digest that was checked last, as hex and after its prefix; empty: none yet.
 	At string `json:"at,omitempty"`
+	// Done is the Due of the item that was checked last.
+	Done float64 `json:"done,omitempty"`
 }
 
 // scrubber checks every digest of the catalog in turn, pass after pass.
@@ -42,7 +44,7 @@ type ScrubState struct {
 // spreads the rest over the remaining time.
 type scrubber struct {
 	interval time.Duration
-	// list yields the digests d of the catalog with after < d < before, in order. An empty before is no bound.
+	// list yields the items whose position p has after < p < before, in order. An empty before is no bound.
 	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
 	// check checks one digest. It returns false if the registry does not answer; the scrub then tries again later.
 	check func(ctx context.Context, item scrubItem) bool
@@ -105,7 +107,7 @@ func (s *scrubber) keep(now bool) {
 
 // pass does the rest of a pass. It returns false if ctx ended.
 func (s *scrubber) pass(ctx context.Context) bool {
-	begin, from := time.Now(), place(s.state.At)
+	begin, from := time.Now(), max(place(s.state.At), s.state.Done)
 	// An interval that was made shorter since counts at once.
 	left := min(max(time.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
 	due := func(p float64) bool {
@@ -115,7 +117,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
-			if !due(place(item.Prefix + item.Digest)) {
+			if !due(max(place(item.Prefix+item.Digest), item.Due)) {
 				return false
 			}
 			for !s.check(ctx, item) {
@@ -126,7 +128,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 			if ctx.Err() != nil {
 				return false // the check may be incomplete
 			}
-			s.state.At = item.Prefix + item.Digest
+			s.state.At, s.state.Done = item.Prefix+item.Digest, item.Due
 			s.keep(false)
 		}
 		if end == "" {

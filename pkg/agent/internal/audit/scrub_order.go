@@ -16,7 +16,7 @@ import (
 
 // The scrub takes one repository at a time, in the order of the hashes of their names, so the catalog is its index. A
 // pass reads each manifest for one list only, and no list is longer than a repository. A position is that hash and a
-// digest, so positions are evenly distributed.
+// digest. The checks of a repository are spread over the time from its hash to the next one.
 
 // maxShared bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
 const maxShared = 50_000
@@ -25,20 +25,27 @@ const maxShared = 50_000
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
 	repos := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {
-		hash := digests.Hex(registry.DigestOf([]byte(repo)))
-		if (hash > after || strings.HasPrefix(after, hash)) && (before == "" || hash < before) {
+		if hash := digests.Hex(registry.DigestOf([]byte(repo))); hash > after || strings.HasPrefix(after, hash) {
 			repos[hash] = repo
 		}
 	}
+	hashes := slices.Sorted(maps.Keys(repos))
 	return func(yield func(scrubItem) bool) {
-		for _, hash := range slices.Sorted(maps.Keys(repos)) {
+		for i, hash := range hashes {
+			if before != "" && hash >= before {
+				return
+			}
+			begin, end := place(hash), 1.0
+			if i+1 < len(hashes) {
+				end = place(hashes[i+1])
+			}
 			from, begun := strings.CutPrefix(after, hash)
 			if !begun {
 				from = ""
 			}
 			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
 			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, add) {
-				if it.Prefix = hash; !yield(it) {
+				if it.Prefix, it.Due = hash, begin+(end-begin)*place(it.Digest); !yield(it) {
 					return
 				}
 			}

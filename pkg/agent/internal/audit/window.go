@@ -18,6 +18,8 @@ type scrubItem struct {
 	Repos    []string
 	// Prefix is the part of its position before the digest: see scrub_order.go.
 	Prefix string `json:"-"`
+	// Due is the part of a pass after which it is checked, if that is later than its position says.
+	Due float64 `json:"-"`
 	// Holds are the repositories for which this manifest is held.
 	Holds []string `json:",omitempty"`
 	// Foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
