@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -100,7 +101,7 @@ func (s *Server) startRollout(
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
 		return nil, changeStatus(err)
 	}
-	resp.Rollout = s.Parts.Node.Catalog().Rollout(start.Rollout.Id)
+	resp.Rollout = cmp.Or(s.Parts.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, plans.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
 	return resp, nil

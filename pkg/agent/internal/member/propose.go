@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -19,7 +18,7 @@ const ChangeTries = 5
 const ProposeTimeout = 15 * time.Second
 
 // Change proposes a change of the catalog that has no record as its result. It succeeds if nothing would
-// change. Otherwise this member's catalog has the change when it succeeds.
+// change. It then waits until this member's catalog has the change, within ProposeTimeout.
 func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
 	_, err := m.ChangeOrReason(ctx, actor, c)
 	return err
@@ -42,9 +41,7 @@ func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*c
 		}
 	}
 	if !m.IsRoot() { // also one that was the root when the command came
-		if err := m.Sync(ctx); err != nil {
-			return "", fmt.Errorf("the change is made, but this member has not applied it yet: %w", err)
-		}
+		_ = m.Sync(ctx) // the change is made in any case
 	}
 	return "", nil
 }
