@@ -19,9 +19,8 @@ func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited
 	began := time.Now()
 	// On a busy link each answer waits behind content. A delta that is offered after the layer could have come gains no time.
 	own, others := a.Left()
-	after := func(d time.Duration) time.Time { return began.Add(min(d, a.onLink(own+others)-waited)) }
 	for _, base := range bases {
-		offer, err := a.askInTime(ctx, base, false, after(a.slack()))
+		offer, err := a.askInTime(ctx, base, false, began.Add(min(a.slack(), a.onLink(own+others)-waited)))
 		if err != nil {
 			return err
 		}
@@ -34,7 +33,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited
 	}
 	due := time.Now() // an estimate knows only the start of the layer, so the delta is made even if it promises nothing
 	if a.offer != nil && a.pays(a.offer.GetSize()) {
-		due = after(time.Since(began) + seconds(a.offer.GetWaitSeconds()) + a.slack())
+		due = due.Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
 	}
 	for err == nil && a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
 		a.offer, err = a.askInTime(ctx, a.base, true, due)
