@@ -70,7 +70,7 @@ func (s *Sweeper) ReleaseHolds(ctx context.Context) error {
 	return errors.Join(append(errs, err, s.reportImmutable(held, append(immutable, unmoved...)), s.checkPrivateHolds(ctx))...)
 }
 
-// holdsEvery is in how many sweeps each hold is examined at least once.
+// holdsEvery is in how many sweeps each hold is examined once, if there are very many.
 const holdsEvery = 12
 
 // dueHolds returns the keys of the holds that this sweep examines. They are sorted, since a hold takes all records of its

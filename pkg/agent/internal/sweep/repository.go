@@ -82,14 +82,8 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, indexes map[str
 	return nil
 }
 
-// errNotAsked stands for the answer of a registry that did not answer before in this sweep.
-var errNotAsked = errors.New("the registry did not answer before")
-
 // listTags lists all tags of a repository, with the digests that they show. An empty one is not known.
 func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string, error) {
-	if s.unavailable != nil {
-		return nil, errNotAsked
-	}
 	if err := s.unread[repo]; err != nil {
 		return nil, err // found a moment ago
 	}

@@ -323,6 +323,7 @@ func (s *Sweeper) Begin(urgent bool) {
 func (s *Sweeper) end(revision uint64, losses int) {
 	if s.swept = revision; s.depth == whole && s.Config.Mode != config.ModeShadow {
 		s.losses = losses
+		s.Refs.OldChanged.Set() // a crash may have left an old count
 	}
 	if s.depth != quick {
 		s.share.end()
