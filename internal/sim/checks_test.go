@@ -116,6 +116,9 @@ func (s *sim) checkTree(r *rand.Rand) {
 					continue
 				}
 				for _, f := range s.allRefs() {
+					if t.group.mayNotKnow(f.repo) {
+						continue
+					}
 					want := f.last(t.group)
 					if t.follows(f) && settled(f, tree.GetGroups()[0].GetRevision()) && t.shows(f) != want && !f.lost[t] {
 						s.violated("explained: %s reports %s as synced, but it shows %s as %s, not %s: %v",

@@ -68,6 +68,8 @@ type group struct {
 	wavers, wavered bool
 	// freezes counts those that may apply, or that a report may still be about.
 	freezes int
+	// refounded is set once its only member has lost its data.
+	refounded bool
 }
 
 // site is an agent and its registry.
@@ -165,6 +167,13 @@ func isSecret(repo string) bool { return strings.HasPrefix(repo, "secret/") }
 
 // mayGet is like demands, but allows for a change that is under way.
 func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
+
+// mayNotKnow reports whether the group needs a repository only for a city that may not have attached since the group
+// lost its data. s.mu is held.
+func (g *group) mayNotKnow(repo string) bool {
+	return g.refounded && isSecret(repo) && !g.secrets &&
+		!slices.ContainsFunc(g.children, func(c *group) bool { return c.secrets && c.traffic.faults == 0 })
+}
 
 // frozen reports whether a freeze may apply to the group. s.mu is held.
 func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.frozen()) }
