@@ -65,13 +65,15 @@ func (r *Rebuild) Left() (own, others int64) {
 // LinkRate returns the bytes per second that the link may carry now. If that is not known, it requests the blob until
 // it is, which on a fast link may be all of the blob.
 func (r *Rebuild) LinkRate(ctx context.Context) (_ int64, err error) {
-	link := &r.fl.f.link
-	known := func() bool { return link.capacity(r.fl.rank()) > 0 }
+	known := func() bool { return r.KnownRate() > 0 }
 	if !known() {
 		err = r.Download(ctx, known)
 	}
-	return link.capacity(r.fl.rank()), err
+	return r.KnownRate(), err
 }
+
+// KnownRate is LinkRate without a request. It returns 0 if the rate is not known.
+func (r *Rebuild) KnownRate() int64 { return r.fl.f.link.capacity(r.fl.rank()) }
 
 // Download requests the blob itself, until it is complete or enough returns true.
 func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {

@@ -21,8 +21,9 @@ const (
 	configWait = 3 * time.Second
 )
 
-// bases returns the layers of this site's registry from which a blob has most likely come, the best first.
-func (s *Site) bases(ctx context.Context, req transfer.Request) (found []layerdelta.Blob) {
+// bases returns the layers of this site's registry from which a blob has most likely come, the best first. It waits
+// for the config of the new image until a time.
+func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time) (found []layerdelta.Blob) {
 	repo, local := req.Repository, s.Content.Local
 	images, _ := layerdelta.Images(req.Root, func(digest string) ([]byte, error) {
 		m, _ := local.Store.Manifest(digest) // whoever asked for the blob has brought its manifest
@@ -47,7 +48,7 @@ func (s *Site) bases(ctx context.Context, req transfer.Request) (found []layerde
 				continue
 			}
 			base := layerdelta.Base(old, next, slices.Index(next.Layers, target), func(config layerdelta.Blob) []byte {
-				return s.config(ctx, req, config, config == next.Config)
+				return s.config(ctx, req, config, config == next.Config, until)
 			})
 			if base == target || slices.Contains(found, base) {
 				continue
@@ -95,7 +96,7 @@ func (s *Site) held(req transfer.Request) (roots []string) {
 }
 
 // config returns the content of a config, or nil. That of the new image may still be on its way.
-func (s *Site) config(ctx context.Context, req transfer.Request, b layerdelta.Blob, isNew bool) []byte {
+func (s *Site) config(ctx context.Context, req transfer.Request, b layerdelta.Blob, isNew bool, until time.Time) []byte {
 	if b.Size <= 0 || b.Size > maxConfig {
 		return nil
 	}
@@ -103,7 +104,7 @@ func (s *Site) config(ctx context.Context, req transfer.Request, b layerdelta.Bl
 	if err == nil || !isNew {
 		return content
 	}
-	ctx, cancel := context.WithTimeout(ctx, configWait)
+	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
 	req.Digest, req.Size = b.Digest, b.Size
 	flight, err := s.Content.Fetcher.Fetch(ctx, req)

@@ -55,8 +55,14 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 
 // run returns a result, or the error of the source.
 func (a *attempt) run(ctx context.Context) (result string, err error) {
-	began := time.Now()
-	bases := a.bases(ctx, a.Request)
+	began, wait := time.Now(), configWait
+	if a.Config.Delta != "always" {
+		a.rate = a.KnownRate()
+	}
+	if own, others := a.Left(); a.rate > 0 { // see negotiate
+		wait = min(wait, a.onLink(own+others))
+	}
+	bases := a.bases(ctx, a.Request, began.Add(wait))
 	waited := time.Since(began)
 	if len(bases) == 0 {
 		return resultNoBase, nil
