@@ -199,13 +199,13 @@ func checkManifests(list []*transferv1.Manifest) error {
 func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import) error {
 	part := &catalogv1.Import{Position: end.Position, Ancestors: end.Ancestors, Resync: end.Resync,
 		Demand: end.Demand}
-	more := messageBudget(1)
+	more := a.l.n.messageBudget(1)
 	for rec := range a.l.n.Catalog().UnnamedTombstones(end) {
 		if !more(rec) {
 			if err := a.commit(ctx, part); err != nil {
 				return err
 			}
-			part.Records, more = nil, messageBudget(1)
+			part.Records, more = nil, a.l.n.messageBudget(1)
 			more(rec)
 		}
 		part.Records = append(part.Records, rec)

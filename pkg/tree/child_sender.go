@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -194,7 +195,7 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	if v.IsPartial() {
 		share = 1 // its changes can't be split
 	}
-	records, reached, ok := s.feed.Changes(v, messageBudget(share))
+	records, reached, ok := s.feed.Changes(v, s.l.n.messageBudget(share))
 	if !ok {
 		return true, s.resync(v)
 	}
@@ -318,7 +319,7 @@ func (s *childSender) resync(v catalog.View) error {
 		s.feed.Begin(v, randomID())
 		s.l.n.metrics.resyncs.Inc()
 	}
-	id, part := s.feed.Next(v, messageBudget(s.share))
+	id, part := s.feed.Next(v, s.l.n.messageBudget(s.share))
 	r := &treev1.Records{
 		Records: part.Records, Position: part.Position, Resync: id, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
 		Difference: part.Difference, Partial: v.IsPartial(),
@@ -335,14 +336,14 @@ func (s *childSender) resync(v catalog.View) error {
 
 // messageBudget returns a function that reports for one record after another whether it fits into the same
 // message, which may have 1/share of maxSendRecordBytes.
-func messageBudget(share int) func(*catalogv1.Record) bool {
-	n, size := 0, 0
+func (n *Node) messageBudget(share int) func(*catalogv1.Record) bool {
+	left, size := env.Bound(n.cfg.Env, maxSendRecords), 0
 	return func(rec *catalogv1.Record) bool {
 		more := proto.Size(rec)
-		if n == maxSendRecords || size > 0 && size+more > maxSendRecordBytes/share {
+		if left == 0 || size > 0 && size+more > maxSendRecordBytes/share {
 			return false
 		}
-		n, size = n+1, size+more
+		left, size = left-1, size+more
 		return true
 	}
 }

@@ -127,6 +127,7 @@ func New(cfg Config) (*Node, error) {
 		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
 	}
+	n.own.Env = cfg.Env
 	n.self = n.own.Join(cfg.Group, cfg.Site)
 	n.siteGroups.n = n
 	if n.trust, err = newTrustState(&n.cfg, n.log); err != nil {

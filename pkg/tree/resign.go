@@ -158,7 +158,7 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	}
 	snap := n.Catalog()
 	view := snap.View(snap.Cut(req.GetGroup(), c.demand))
-	resp, more := &treev1.GetRecordsResponse{}, messageBudget(1)
+	resp, more := &treev1.GetRecordsResponse{}, n.messageBudget(1)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -90,7 +91,7 @@ func (k kind) ref() *treev1.PendingRef {
 }
 
 // makeIndex returns the blocks of a site's index by their keys, and sets their sum in h.
-func (l *Ledger) makeIndex(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
+func (l *Ledger) makeIndex(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.PendingRef {
 	for block := range l.stale {
 		kinds, id := l.revisions[block], ":"+blockName(block)
 		if len(kinds) == 0 {
@@ -108,7 +109,7 @@ func (l *Ledger) makeIndex(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 		l.blocks[id] = b
 	}
 	clear(l.stale)
-	if h.IndexSum = 0; l.byName.Len() <= indexAbove {
+	if h.IndexSum = 0; l.byName.Len() <= env.Bound(e, indexAbove) {
 		return nil
 	}
 	for _, b := range l.blocks {

@@ -71,8 +71,8 @@ func TestLedger(t *testing.T) {
 	s, random := newLedgerSite(n), rand.New(rand.NewPCG(1, 2))
 	report := func(l *Ledger) (*treev1.SiteHealth, map[string]*treev1.PendingRef) {
 		h := &treev1.SiteHealth{}
-		entries := l.list(h)
-		maps.Copy(entries, l.makeIndex(h))
+		entries := l.list(h, nil)
+		maps.Copy(entries, l.makeIndex(h, nil))
 		return h, entries
 	}
 	for round := range 8 {

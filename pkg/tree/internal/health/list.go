@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -44,8 +45,8 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	shortenTrouble(h.Trouble)
 	shortenFaults(h)
-	entries := l.list(h)
-	maps.Copy(entries, l.makeIndex(h))
+	entries := l.list(h, t.Env)
+	maps.Copy(entries, l.makeIndex(h, t.Env))
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,7 +73,7 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 
 // list returns copies of the refs that a site lists, and sets in h how many there are and where the list has
 // gaps.
-func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
+func (l *Ledger) list(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.PendingRef {
 	refs, byState := l.ends(), map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
@@ -81,7 +82,7 @@ func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 	h.PendingAccepted, h.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
 	listed := map[string]*treev1.PendingRef{}
 	for _, same := range byState {
-		for _, r := range inTurns(same)[:min(len(same), maxDetailed)] {
+		for _, r := range inTurns(same)[:min(len(same), env.Bound(e, maxDetailed))] {
 			listed[r.id()] = sanitized(r.PendingRef)
 		}
 	}
@@ -96,7 +97,7 @@ func (l *Ledger) list(h *treev1.SiteHealth) map[string]*treev1.PendingRef {
 		case listed[r.id()] != nil, states.Of(r) == states.Unpublished: // the site's report counts unpublished pushes
 		case !open:
 			h.UnlistedBelow = r.GetRevision() + 1
-		case oldest <= maxOldest:
+		case oldest <= env.Bound(e, maxOldest):
 			p := r.kind.Value().ref()
 			p.Repository, p.Tag = r.GetRepository(), r.GetTag()
 			p.Revision, p.Digest, p.Since = r.GetRevision(), message.Sanitize(r.GetDigest()), r.GetSince()

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -109,6 +110,8 @@ type Table struct {
 	Gone time.Duration
 	// Newest returns the newest position of headquarters. Nil: it is not known for sure.
 	Newest func() *catalogv1.Position
+	// Env may shrink the bounds of the own report. It may be nil.
+	Env *env.Env
 
 	began   time.Time
 	used    map[string]*usage // by child group
