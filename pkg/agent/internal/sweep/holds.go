@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -76,7 +77,7 @@ const holdsEvery = 12
 // dueHolds returns the keys of the holds that this sweep examines. They are sorted, since a hold takes all records of its
 // repository.
 func (s *Sweeper) dueHolds(holds map[string]bool) []string {
-	sweeps := uint32(min(1+len(holds)/(s.Desired.Few+1), holdsEvery)) //nolint:gosec // it is positive
+	sweeps := uint32(1 + min(len(holds)/(s.Desired.Few+1), env.Bound(s.Env, holdsEvery-1))) //nolint:gosec // it is positive
 	keys := slices.DeleteFunc(slices.Collect(maps.Keys(holds)), func(key string) bool {
 		repo, _, _ := strings.Cut(key, "@")
 		return hashOf(repo)%sweeps != s.number%sweeps
