@@ -35,7 +35,7 @@ func (t *site) checkMove(name, digest string) {
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
 	case digest == "" && t.group.trims && !f.isPin():
 		f.shown[t] = append(f.shown[t], "") // checkKept judges what remains
-	case time.Now().Before(f.thaw) && (t.group == f.frozen || t.group.parent == f.frozen && !t.group.fallback):
+	case time.Now().Before(f.thaw) && (t.group == f.frozen || t.group.parent == f.frozen && !t.group.mayFallBack()):
 		s.violated("frozen: %s has moved %s during the freeze of %s", t.name, name, f.frozen.path)
 	case f.forgotten:
 		s.violated("least reach: %s has moved %s, although it knows that the tag has expired", t.name, name)

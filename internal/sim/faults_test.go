@@ -243,7 +243,9 @@ func (t *site) wipe() (done bool) {
 func (t *site) forget() {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
-	t.group.refounded = len(t.group.sites) == 1
+	for _, child := range t.group.children {
+		child.unknown = len(t.group.sites) == 1
+	}
 	for _, f := range t.s.refs {
 		if t.registry != nil {
 			f.stray[t] = t.shows(f)

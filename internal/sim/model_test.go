@@ -112,6 +112,7 @@ func (t *site) strays(f *ref) bool {
 
 // image is an image or an index in one repository, with its signatures.
 type image struct {
+	made   time.Time
 	repo   string
 	top    registry.Manifest
 	parts  []registry.Manifest // the children of an index
@@ -160,7 +161,7 @@ func (img *image) add(part registrytest.Image) registry.Manifest {
 func (s *sim) register(img *image) *image {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.images[img.top.Digest] = img
+	s.images[img.top.Digest], img.made = img, time.Now()
 	for _, g := range s.groups {
 		g.allowImage(img)
 	}

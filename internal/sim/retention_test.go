@@ -58,7 +58,12 @@ func (s *sim) expire(r *rand.Rand, f *ref) {
 
 func collectGarbage(s *sim, r *rand.Rand) action {
 	t := pick(r, withRegistry(s.sites)...)
-	return action{what: "collect the garbage of " + t.name, do: func() { t.collect(0) }}
+	return action{what: "collect the garbage of " + t.name, do: func() {
+		if t.collect(0); t.group.embedded { // its first collection takes nothing: see embedded.collect
+			s.sleep(embeddedGrace + time.Second)
+			t.collect(0)
+		}
+	}}
 }
 
 // collect removes all that has no tag, also of an image that is arriving. It does nothing while other clients push.
@@ -107,7 +112,23 @@ func (t *site) holds(img *image) bool {
 	return t.registry.has(img.repo, img.top.Digest) || t.registry.has(registry.HeldRepository, img.top.Digest)
 }
 
-// holdsEnded returns an error if holds are short, and a registry still holds an image that no wave and no pin needs.
+// checkHoldsEnd waits until the holds have ended, if they are short. It first unpublishes the versions of releases, which
+// are held for as long as they can be promoted.
+func (s *sim) checkHoldsEnd() {
+	if s.holds == 0 {
+		return
+	}
+	var refs []*ref
+	s.locked(func() { refs = s.allRefs() })
+	for _, f := range refs {
+		if strings.HasPrefix(f.repo, stagedProject) && f.tag != "live" {
+			s.unpublish(f, f.name)
+		}
+	}
+	s.until("the holds have ended", s.holdsEnded)
+}
+
+// holdsEnded returns an error if a registry still holds an image that no pin needs.
 func (s *sim) holdsEnded() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,7 +137,7 @@ func (s *sim) holdsEnded() error {
 			repo, tag, _ := strings.Cut(name, ":")
 			isHold := repo == registry.HeldRepository || strings.HasPrefix(tag, registry.HoldPrefix+short(digest)) // not a date
 			img := s.images[digest]
-			if s.holds == 0 || !isHold || img == nil || strings.HasPrefix(img.repo, stagedProject) {
+			if !isHold || img == nil {
 				continue
 			}
 			if pin := s.refs[img.pinName()]; pin == nil || pin.last(t.group) == "" {

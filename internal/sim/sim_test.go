@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -28,25 +29,27 @@ var (
 	verbose  = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
 )
 
-// actions lists everything that can happen in a run. A new feature adds a row.
-var actions = []struct {
+// kind is something that can happen in a run. A new feature adds one.
+type kind struct {
 	// perHour is how often the action begins on average.
 	perHour int
 	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
 	draw func(*sim, *rand.Rand) action
-}{
+}
+
+// workloads bring images.
+var workloads = []kind{
 	{100, pushNew}, {120, pushAgain}, {70, pushEdits}, {20, pushVersions}, {25, pushRivals}, {25, publishAndLose},
 	{30, pin}, {60, release},
+}
 
+var actions = slices.Concat(workloads, []kind{
 	{40, pushBack}, {40, unpublish}, {40, deleteInRegistry}, {15, purge}, {25, resubscribe}, {50, applyBudget}, {30, freeze},
 
 	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
-}
-
-// workloads is the number of rows at the start of actions that bring images.
-const workloads = 8
+})
 
 // action is one line of a schedule.
 type action struct {
@@ -70,8 +73,11 @@ func TestSim(t *testing.T) {
 		t.Parallel()
 	} else {
 		cryptotest.SetGlobalRandom(t, seed)
+		runtime.GC() // two collections empty all pools, however many there were before
+		runtime.GC()
 	}
-	simulate(t, seed, fmt.Sprintf("make sim SEED=%d DURATION=%s", seed, *length), func(s *sim) {
+	repeat := fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS=-sim.patience=%s", seed, *length, *patience)
+	simulate(t, seed, repeat, func(s *sim) {
 		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
 		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
 		s.start()
@@ -82,7 +88,7 @@ func TestSim(t *testing.T) {
 		}
 		s.converge()
 		s.checkQuietLinks()
-		s.until("the holds have ended", s.holdsEnded)
+		s.checkHoldsEnd()
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})
 }
@@ -128,7 +134,7 @@ func watchdog(t *testing.T, repeat string) *atomic.Bool {
 // drawTree makes headquarters, two provinces and two or three cities.
 func (s *sim) drawTree(r *rand.Rand) {
 	s.certificates = pick(r, 0, 0, 0, 4*time.Minute, 10*time.Minute)
-	s.holds, s.shrink = pick(r, 0, 0, time.Minute), pick(r, 1, 100, 300)
+	s.holds, s.shrink = pick(r, 0, 0, time.Minute), pick(r, 1, 200, 1000)
 	spec := func(chanceOfThree int) groupSpec {
 		g := groupSpec{
 			registries: 1, harbor: r.IntN(3) == 0, secrets: r.IntN(2) == 0, spool: pick[int64](r, 1<<30, 1<<30, 1<<20),
@@ -136,8 +142,8 @@ func (s *sim) drawTree(r *rand.Rand) {
 		}
 		g.embedded, g.private = !g.harbor && r.IntN(2) == 0, r.IntN(3) > 0
 		if r.IntN(100) < chanceOfThree {
-			g.witness = r.IntN(2) == 0
-			g.registries = map[bool]int{true: 2, false: 3}[g.witness]
+			g.registries = pick(r, 2, 3)
+			g.witness = g.registries == 2
 		}
 		return g
 	}
@@ -156,13 +162,16 @@ func (s *sim) drawTree(r *rand.Rand) {
 		g.keep = pick(r, 0, 0, 1, 2)
 		g.trims = g.keep > 0
 	}
+	for _, g := range s.groups {
+		g.scrub = pick(r, 0, 0, 0, 2*time.Minute)
+	}
 }
 
 // drawSchedule returns the actions of a run in their order.
 func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []action) {
 	var swarm []int // some runs have only a few kinds of actions, but many of them
 	if r.IntN(4) == 0 {
-		workload := r.IntN(workloads)
+		workload := r.IntN(len(workloads))
 		others := slices.DeleteFunc(r.Perm(len(actions)), func(i int) bool { return i == workload })
 		swarm = append(others[:1+r.IntN(3)], workload)
 	}

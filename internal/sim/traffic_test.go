@@ -78,7 +78,12 @@ func (s *sim) disturb(at *group) (healed func()) {
 			g.traffic.allowed += framed(content)
 		}
 	})
-	return func() { time.AfterFunc(aftermath, func() { each(func(g *group) { g.traffic.faults-- }) }) }
+	calm := func(g *group) {
+		if g.traffic.faults--; g.traffic.faults == 0 {
+			g.unknown = false
+		}
+	}
+	return func() { time.AfterFunc(aftermath, func() { each(calm) }) }
 }
 
 // lacking returns the blobs that a group demands, and that one of its registries lacks. s.mu is held.

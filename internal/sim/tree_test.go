@@ -52,6 +52,7 @@ type groupSpec struct {
 	spool      int64
 	rate       int64 // of the link to the parent
 	delay      time.Duration
+	scrub      time.Duration // scrub.interval; 0: longer than any run
 }
 
 type group struct {
@@ -68,8 +69,8 @@ type group struct {
 	wavers, wavered bool
 	// freezes counts those that may apply, or that a report may still be about.
 	freezes int
-	// refounded is set once its only member has lost its data.
-	refounded bool
+	// unknown is set when its parent's only member loses its data, until no fault keeps the group from attaching.
+	unknown bool
 }
 
 // site is an agent and its registry.
@@ -171,9 +172,12 @@ func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
 // mayNotKnow reports whether the group needs a repository only for a city that may not have attached since the group
 // lost its data. s.mu is held.
 func (g *group) mayNotKnow(repo string) bool {
-	return g.refounded && isSecret(repo) && !g.secrets &&
-		!slices.ContainsFunc(g.children, func(c *group) bool { return c.secrets && c.traffic.faults == 0 })
+	return g.parent != nil && isSecret(repo) && !g.secrets &&
+		!slices.ContainsFunc(g.children, func(c *group) bool { return c.secrets && !c.unknown })
 }
+
+// mayFallBack reports whether the group may follow its fallback parent. s.mu is held.
+func (g *group) mayFallBack() bool { return g.fallback && g.traffic.faults > 0 }
 
 // frozen reports whether a freeze may apply to the group. s.mu is held.
 func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.frozen()) }
@@ -210,6 +214,9 @@ func (t *site) config(dataDir string) string {
 	}
 	if g.fallback {
 		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
+	}
+	if g.scrub > 0 {
+		line("scrub: {interval: %s}", g.scrub)
 	}
 	if g.deltas {
 		line("delta: always")

@@ -307,6 +307,9 @@ func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 	at, leave := s.enter(r, f, 1)
 	defer leave()
 	pushed, isNew := time.Now(), s.current(f) != img.top.Digest
+	if !isNew { // it counts the copies of the earlier push, until an agent reports their loss
+		pushed = img.made
+	}
 	s.expect(f, img.top.Digest, s.audience(f)...)
 	at[0].push(f, img)
 	s.until("publish "+f.name+" at "+at[0].name, func() error {
