@@ -28,7 +28,7 @@ test: ## run the tests, without what only test-long runs
 
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m -skip '^TestHundredGroups$$' ./pkg/agent ./internal/world ./internal/sim
+	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m ./pkg/agent ./internal/world ./internal/sim
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))

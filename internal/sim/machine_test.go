@@ -71,6 +71,9 @@ const trueClocks = "clocks"
 func jumpClock(s *sim, r *rand.Rand) action {
 	t, lasts := pick(r, pick(r, s.hq().sites, s.hq().sites, s.sites)...), outage(r)
 	ahead := pick[time.Duration](r, 1, -1) * between(r, time.Minute, pick(r, 10*time.Minute, 3*time.Hour, 72*time.Hour))
+	if s.holds > 0 && t.group == s.hq() { // a clock that is ahead there makes holds last that much longer
+		ahead = -ahead.Abs()
+	}
 	hosts := pick(r, "agent", "registry", "agent and registry")
 	set := func(ahead time.Duration) {
 		if strings.Contains(hosts, "agent") || t.fake == nil {

@@ -22,8 +22,11 @@ func scenario(t *testing.T, f func(*sim)) {
 	simulate(t, 1, "go test ./internal/sim -artifacts -run "+t.Name(), f)
 }
 
-// TestHundredGroups runs headquarters, 9 provinces and 90 cities.
-func TestHundredGroups(t *testing.T) {
+// TestHundredGroups_Long runs headquarters, 9 provinces and 90 cities.
+func TestHundredGroups_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 2, witness: true})
 		for p := range 9 {
@@ -304,5 +307,27 @@ func TestCrashAsAHeldTagMoves(t *testing.T) {
 		s.must(unless(s.holdsEnded() != nil, "the image was not held"))
 		city.boot()
 		s.until("the hold has ended", s.holdsEnded)
+	})
+}
+
+// TestExpiredTagAfterALossOfData: the only site with an expired tag loses its agent's data. The record must stay, or the
+// tag could no longer be restored or unpublished.
+func TestExpiredTagAfterALossOfData(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.holds, s.expires = time.Minute, true
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		city := s.addGroup(hq, "city", groupSpec{registries: 1, delay: 100 * time.Millisecond}).sites[0]
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/old:1")
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		s.expire(r, f)
+		s.sleep(time.Minute*3/2 - time.Since(s.began)%time.Minute) // between two questions of headquarters
+		city.lose(true, false, 0)
+		s.sleep(time.Minute)
+		rec, err := s.record(f)
+		s.must(unless(rec.GetExpired() && !rec.GetDeleted(), "the record is %v: %v", rec, err))
+		s.unpublish(f, f.name)
+		s.converge()
 	})
 }

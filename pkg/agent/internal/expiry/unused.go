@@ -54,7 +54,7 @@ func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, he
 	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !here && !c.Node.IsRoot() {
 		return nil
 	}
-	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(snap, r) })
+	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(ctx, snap, r) })
 	if here {
 		return asked
 	}
@@ -82,7 +82,7 @@ func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, he
 }
 
 // mayHave reports whether this site's registry may have the tag of the record with a revision.
-func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64) bool {
+func (c *Collector) mayHave(ctx context.Context, snap *catalog.Snapshot, revision uint64) bool {
 	if revision > snap.Position().GetRevision() {
 		return true
 	}
@@ -97,7 +97,15 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64) bool {
 		return true // it may be on its way
 	}
 	st, err := c.Refs.Stored(catalog.RefOf(rec))
-	return err != nil || st.Shows()
+	if err != nil || st.Known || !catalog.Expired(rec) {
+		return err != nil || st.Shows()
+	}
+	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
+	if indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec)); !indexed {
+		return err != nil
+	}
+	shown, err := c.Registry.Observe(ctx, catalog.RefOf(rec))
+	return err != nil || shown == catalog.TagDigest(rec)
 }
 
 // peers returns the other members with a registry, and the children. A group is also a child if it is attached here,
