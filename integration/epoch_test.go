@@ -100,9 +100,12 @@ type acceptedDoc struct {
 	HeldRevision int
 }
 
-// TestHeadquartersRestoredFromABackup: groups that are not ahead of the backup follow it by themselves, and
+// TestHeadquartersRestoredFromABackup_Long: groups that are not ahead of the backup follow it by themselves, and
 // nothing is sent again. Groups that are ahead keep what they have until an operator accepts the epoch.
-func TestHeadquartersRestoredFromABackup(t *testing.T) {
+func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	for _, c := range []struct {
 		name, keep string
@@ -209,8 +212,11 @@ func TestHeadquartersRestoredFromABackup(t *testing.T) {
 	}
 }
 
-// TestHeadquartersAdoptsFromAProvince: there is no backup, but a group below still has the catalog.
-func TestHeadquartersAdoptsFromAProvince(t *testing.T) {
+// TestHeadquartersAdoptsFromAProvince_Long: there is no backup, but a group below still has the catalog.
+func TestHeadquartersAdoptsFromAProvince_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	sites := start(t,
 		spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {repositories: [\"app/**\"]}\n"}, spec{name: "fs-a", group: "hq/fs"},
@@ -245,9 +251,12 @@ func TestHeadquartersAdoptsFromAProvince(t *testing.T) {
 	shows(t, fs, "db/x:1", db)
 }
 
-// TestHeadquartersStartsEmpty: headquarters starts with an empty catalog. Each group below keeps what it has
+// TestHeadquartersStartsEmpty_Long: headquarters starts with an empty catalog. Each group below keeps what it has
 // until an operator accepts the new epoch there.
-func TestHeadquartersStartsEmpty(t *testing.T) {
+func TestHeadquartersStartsEmpty_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
@@ -305,9 +314,12 @@ func TestHeadquartersStartsEmpty(t *testing.T) {
 	})
 }
 
-// TestHeadquartersDiskRestored: a copy of headquarters' disk brings back its epoch without its newest changes. A group that
+// TestHeadquartersDiskRestored_Long: a copy of headquarters' disk brings back its epoch without its newest changes. A group that
 // has these can't accept the others under the same epoch, and learns how to receive the catalog again.
-func TestHeadquartersDiskRestored(t *testing.T) {
+func TestHeadquartersDiskRestored_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
@@ -345,9 +357,12 @@ func TestHeadquartersDiskRestored(t *testing.T) {
 	}
 }
 
-// TestRescueThroughAnyMemberNamesWhoAsked: a member that is not the root forwards the name of the user who
+// TestRescueThroughAnyMemberNamesWhoAsked_Long: a member that is not the root forwards the name of the user who
 // restores a catalog or accepts an epoch.
-func TestRescueThroughAnyMemberNamesWhoAsked(t *testing.T) {
+func TestRescueThroughAnyMemberNamesWhoAsked_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	issue := authority(t)
 	layout := func(name, group string) spec {

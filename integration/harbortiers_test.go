@@ -32,13 +32,16 @@ func harborsOrDoubles(t testing.TB) (a, b *realHarbor) {
 	return double(), double()
 }
 
-// TestHarborTiers: headquarters and a province have a Harbor, and a city below them has the agent's own
+// TestHarborTiers_Long: headquarters and a province have a Harbor, and a city below them has the agent's own
 // registry. Images cascade through all of them, also after the province's agent and each Harbor were away
 // during pushes, and a release moves in two waves and back. Nobody does anything to repair it, and the sweep
 // at headquarters is too rare to help.
 //
 // It uses the real Harbors that TestHarbor describes, or else doubles.
-func TestHarborTiers(t *testing.T) {
+func TestHarborTiers_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	a, b := harborsOrDoubles(t)
 	p := &pair{a: a, b: b, project: unique("tiers"), far: newUplink(t, a.addr), up: newUplink(t, b.addr)}

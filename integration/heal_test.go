@@ -193,11 +193,14 @@ type conflictDoc struct {
 	}
 }
 
-// TestConflict: two registries and a witness. A tag is pushed differently at both while one agent is down. All
+// TestConflict_Long: two registries and a witness. A tag is pushed differently at both while one agent is down. All
 // sites show what the catalog has, and the other push is kept and listed. When the conflict is resolved, for
 // either push, it is over everywhere. The push that won is still listed after it was replaced, and can be
 // chosen as long as a registry of headquarters has it.
-func TestConflict(t *testing.T) {
+func TestConflict_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	const often = "sweep: {interval: 2s}\n"
 	sites := start(t,

@@ -3,8 +3,6 @@ package integration
 import (
 	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"testing"
 
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
@@ -85,15 +83,6 @@ func (s *site) quiet(ref, digest string) {
 // framed returns how many bytes a link may carry at most for blobs of this size.
 func framed(blobs int64) int64 { return blobs + blobs/256 + chatter }
 
-func annotated(t testing.TB, img ggcr.Image) ggcr.Image {
-	t.Helper()
-	img, ok := mutate.Annotations(img, map[string]string{"org.opencontainers.image.title": "another"}).(ggcr.Image)
-	if !ok {
-		t.Fatal("an annotated image is not an image")
-	}
-	return img
-}
-
 func between(t testing.TB, what string, got, low, high int64) {
 	t.Helper()
 	t.Logf("%s: %d bytes, %+d to the least", what, got, got-low)
@@ -102,105 +91,10 @@ func between(t testing.TB, what string, got, low, high int64) {
 	}
 }
 
-func TestBlobsCrossEachLinkOnce(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true},
-		spec{name: "gd-a", group: "hq/gd", counted: true}, spec{name: "gd-b", group: "hq/gd", counted: true},
-		spec{name: "sz-a", group: "hq/gd/sz"},
-	)
-	hq := sites["hq-a"]
-	// The province's members send a blob twice: to the member that is not the carrier, and to the city.
-	province := func() int64 { return sites["gd-a"].link.down.Load() + sites["gd-b"].link.down.Load() }
-	shared, own := layer(t, streams*piece+piece), layer(t, piece)
-	base := image(t, piece, 1)
-	steps := []struct {
-		what, ref string
-		img       ggcr.Image
-		blobs     int64
-	}{
-		{"a new image", "app/web:1", with(t, base, shared), streams*piece + 2*piece},
-		{"another that shares layers", "app/web:2", with(t, base, shared, own), piece},
-		{"the same under another repository", "app/api:1", with(t, base, shared, own), 0},
-		{"a new manifest over the same layers, elsewhere", "app/other:1", annotated(t, with(t, base, shared, own)), 0},
+func TestKilledInMidBlobOnlyPiecesInFlightComeAgain_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
 	}
-	for _, step := range steps {
-		before, within := hq.link.down.Load(), province()
-		digest := push(t, hq, step.ref, step.img)
-		hq.quiet(step.ref, digest)
-		between(t, step.what, hq.link.down.Load()-before, step.blobs, framed(step.blobs))
-		between(t, step.what+", from the province's members", province()-within, 2*step.blobs, framed(2*step.blobs))
-		for _, s := range sites {
-			shows(t, s, step.ref, digest)
-		}
-	}
-}
-
-// spooled counts the blobs in a site's spool.
-func spooled(t testing.TB, s *site) int {
-	t.Helper()
-	entries, err := os.ReadDir(filepath.Join(s.dir, "store", "spool", "blobs"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return len(entries)
-}
-
-func TestTwoLinksCarryEachBlobOnce(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd", counted: true}, spec{name: "sz-a", group: "hq/gd/sz"},
-	)
-	hq, province := sites["hq-a"], sites["gd-a"]
-	first, second := hq.link.down.Load(), province.link.down.Load()
-	shared := layer(t, 2*mib)
-	hq.link.throttle(mib / 4) // until both are pushed, so that the transfers of the shared layer overlap
-	one, two := with(t, image(t, mib/2, 1), shared), with(t, image(t, mib/2, 1), shared)
-	digests := map[string]string{}
-	digests["app/one:1"] = push(t, hq, "app/one:1", one)
-	digests["app/two:1"] = push(t, hq, "app/two:1", two)
-	hq.link.free()
-	for ref, digest := range digests {
-		hq.quiet(ref, digest)
-		for _, s := range sites {
-			shows(t, s, ref, digest)
-		}
-	}
-	// No other site fetches content from a city, so its spool keeps no second copy.
-	if n := spooled(t, sites["sz-a"]); n != 0 {
-		t.Errorf("%d blobs are left in the city's spool", n)
-	}
-	if n := spooled(t, province); n == 0 {
-		t.Error("the province has nothing in its spool")
-	}
-	between(t, "from headquarters to the province", hq.link.down.Load()-first, 3*mib, framed(3*mib))
-	between(t, "from the province to the city", province.link.down.Load()-second, 3*mib, framed(3*mib))
-}
-
-func TestCityReceivesBeforeProvinceHasHalf(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd", counted: true}, spec{name: "sz-a", group: "hq/gd/sz"},
-	)
-	hq, province := sites["hq-a"], sites["gd-a"]
-	const size = 8 * mib
-	hq.link.throttle(mib)
-	first, second := hq.link.down.Load(), province.link.down.Load()
-	digest := push(t, hq, "app/big:1", image(t, size, 1))
-	province.link.crossing(t, second, mib)
-	if n := hq.link.down.Load() - first; n >= size/2 {
-		t.Errorf("the province had taken %d of %d when the city had 1 MiB", n, size)
-	} else {
-		t.Logf("the province had taken %d of %d when the city had 1 MiB", n, size)
-	}
-	hq.link.free()
-	shows(t, province, "app/big:1", digest)
-	shows(t, sites["sz-a"], "app/big:1", digest)
-	between(t, "to the province", hq.link.down.Load()-first, size, framed(size))
-	between(t, "to the city", province.link.down.Load()-second, size, framed(size))
-}
-
-func TestKilledInMidBlobOnlyPiecesInFlightComeAgain(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, killed, extra string }{
 		{"child", "gd-a", ""},

@@ -45,10 +45,13 @@ func loseTheDisk(t *testing.T, lost, survivor *site) {
 	})
 }
 
-// TestMajorityLostForGood: one of two members without a witness loses its disk. The group is founded again as
+// TestMajorityLostForGood_Long: one of two members without a witness loses its disk. The group is founded again as
 // the documentation says: below headquarters, from its parent; at headquarters, from the survivor's catalog.
 // Content that is there does not cross a link again.
-func TestMajorityLostForGood(t *testing.T) {
+func TestMajorityLostForGood_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	t.Run("Province", func(t *testing.T) {
 		t.Parallel()

@@ -8,35 +8,6 @@ import (
 	"time"
 )
 
-// TestAcknowledgedPublishSurvivesItsOrigin: after a successful publish, the site where the image was pushed
-// may be lost.
-func TestAcknowledgedPublishSurvivesItsOrigin(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq", counted: true}, spec{name: "hq-c", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd"},
-	)
-	origin := rootOf(t, sites, sites["hq-a"])
-	for _, s := range sites {
-		if s.link != nil {
-			s.link.throttle(2 * mib) // so that transfers are still running when publish ends
-		}
-	}
-	const ref = "app/web:1"
-	digest := push(t, origin, ref, image(t, mib/2, 2))
-	if out, code := origin.ctl("publish", ref); code != 0 {
-		t.Fatalf("publish: exit code %d: %s", code, out)
-	}
-	origin.kill()
-	for _, s := range sites {
-		if s != origin {
-			shows(t, s, ref, digest)
-		}
-	}
-	origin.start()
-	origin.waitReady()
-	origin.quiet(ref, digest)
-}
-
 // TestProvinceWithItsCitiesDownDuringTenPushes_Long: after its return, the province has all of the images, and
 // each blob crossed each link once.
 func TestProvinceWithItsCitiesDownDuringTenPushes_Long(t *testing.T) {

@@ -58,7 +58,10 @@ var attacks = map[string]func(t *testing.T, h *hostile){
 	"malicious registry: deliver other content under a digest":                  registryLies,
 }
 
-func TestSecurity(t *testing.T) {
+func TestSecurity_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	t.Parallel()
 	issue, issued := authority(t), map[string]string{}
 	h := &hostile{issue: func(args ...string) string { // once for each name, because it takes a process

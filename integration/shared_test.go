@@ -82,41 +82,6 @@ func TestSharedStorage_Long(t *testing.T) {
 	}
 }
 
-// TestSharedStorage_Takeover: the member that delivers to a shared storage is killed in the middle of a blob,
-// and the other one completes the delivery.
-func TestSharedStorage_Takeover(t *testing.T) {
-	t.Parallel()
-	keys := sharing(t, "nas")
-	sites := start(t, spec{name: "hq-a", group: "hq", counted: true},
-		spec{name: "gd-a", group: "hq/gd", keys: keys}, spec{name: "gd-b", group: "hq/gd", keys: keys}, spec{name: "gd-w", group: "hq/gd", extra: noRegistry})
-	hq, a, b := sites["hq-a"], sites["gd-a"], sites["gd-b"]
-	const size = 4 * mib
-	hq.link.throttle(mib)
-	digest := push(t, hq, "app/web:1", image(t, size, 1))
-	one, other := a, b
-	eventually(t, "one of them has begun", func() error {
-		if b.received() > a.received() {
-			one, other = b, a
-		}
-		if one.received() < mib/2 {
-			return fmt.Errorf("%s has %v bytes", one.name, one.received())
-		}
-		return nil
-	})
-	if n := other.received(); n > 0 {
-		t.Errorf("%s has taken %v bytes, too", other.name, n)
-	}
-	one.kill()
-	hq.link.free()
-	shows(t, other, "app/web:1", digest)
-	one.start()
-	one.waitReady()
-	hq.quiet("app/web:1", digest)
-	if n := one.received(); n > 0 {
-		t.Errorf("%s took %v bytes of what was there when it came back", one.name, n)
-	}
-}
-
 // TestSharedStorage_Users: two registries with users share a storage behind a balancer, so each request of a client goes
 // to another one. Logins, uploads and pulls continue there, and each push is published once.
 func TestSharedStorage_Users(t *testing.T) {

@@ -65,8 +65,8 @@ var mutants = []mutant{
 		file:      "pkg/agent/internal/naming/names.go",
 		old:       "	if owner == \"\" || owner == repo {\n",
 		broken:    "	if true {\n",
-		pkg:       "./integration", test: "TestOtherNamesAtASite",
-		says: "the second image is refused: not within",
+		pkg:       "./pkg/agent", test: "TestOtherNamesAtASite",
+		says: "where mirror/team/app:1 at gd-a: it is not failed",
 		sim:  "TestTwoRepositoriesWithOneName", simSays: "has overwritten",
 	},
 	{

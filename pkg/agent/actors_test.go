@@ -94,8 +94,8 @@ func testActors(t *testing.T) {
 				t.Errorf("%s: it is not refused", a.method)
 			}
 		} else {
-			waitFor(t, a.method, func() error { return a.call(t.Context(), clients[at]) })
-			waitFor(t, a.method+" has an event that names alice", func() error { return named(sites, a.event, "alice") })
+			eventually(t, a.method, func() error { return a.call(t.Context(), clients[at]) })
+			eventually(t, a.method+" has an event that names alice", func() error { return named(sites, a.event, "alice") })
 		}
 		logged, err := at.Calls.Calls(time.Time{}, func(c calls.Call) bool {
 			return c.User == "alice" && strings.Split(c.Action, " ")[0] == a.method && c.Result == result
@@ -126,14 +126,14 @@ func testActors(t *testing.T) {
 
 	// The page makes calls for people who logged in.
 	carol := guard.WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
-	waitFor(t, "a call of the page", func() error {
+	eventually(t, "a call of the page", func() error {
 		_, err := f.hq.guard(guard.Login).Do(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{},
 			func(ctx context.Context, req any) (any, error) {
 				return (&admin.Server{Parts: f.hq.admin, Local: true}).SetPolicies(ctx, req.(*adminv1.SetPoliciesRequest))
 			})
 		return err
 	})
-	waitFor(t, "the event names carol", func() error { return named(sites, "PoliciesSet", "by oidc:carol") })
+	eventually(t, "the event names carol", func() error { return named(sites, "PoliciesSet", "by oidc:carol") })
 }
 
 // TestActors_Agents: where roles apply, headquarters still gets the signed receipts of all members of a group. Without
@@ -143,19 +143,19 @@ func TestActors_Agents(t *testing.T) { inWorld(t, testActorsAgents) }
 func testActorsAgents(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	sites := []*joined{f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b")}
-	waitFor(t, "roles apply at headquarters", func() error {
+	eventually(t, "roles apply at headquarters", func() error {
 		_, err := (&admin.Server{Parts: f.hq.admin, Local: true}).SetAccess(t.Context(), &adminv1.SetAccessRequest{
 			Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"alice"}}}}})
 		return err
 	})
 	for _, s := range sites {
-		waitFor(t, "roles apply at "+s.Config.Site, func() error {
+		eventually(t, "roles apply at "+s.Config.Site, func() error {
 			if access.Open(s.Node.Catalog().Access()) {
 				return errors.New("not yet")
 			}
 			return nil
 		})
-		waitFor(t, "a receipt of "+s.Config.Site, func() error {
+		eventually(t, "a receipt of "+s.Config.Site, func() error {
 			_, err := f.hq.overview.AskReceipts(t.Context(), s.Config.Site, []string{"app/web:1"})
 			return err
 		})
@@ -192,7 +192,7 @@ func newActors(t *testing.T) *actors {
 		}
 		s := &joined{t: t, file: file}
 		s.start()
-		waitFor(t, site+" has a root", func() error {
+		eventually(t, site+" has a root", func() error {
 			if s.Node.Roster().Root == "" {
 				return errors.New("not yet")
 			}
@@ -201,7 +201,7 @@ func newActors(t *testing.T) *actors {
 		return s
 	}
 	f.second = with("hq", "hq-b")
-	waitFor(t, "the second member leads", func() error {
+	eventually(t, "the second member leads", func() error {
 		if f.second.Node.IsRoot() {
 			return nil
 		}
@@ -241,7 +241,7 @@ func (f *actors) alice(s *joined) adminv1.AdminServiceClient {
 // propose changes the catalog of headquarters. Its agents may change the record meanwhile.
 func (f *actors) propose(change func() *catalogv1.Change) {
 	f.t.Helper()
-	waitFor(f.t, "a change for the next command", func() error { return f.hq.member.Change(f.t.Context(), "test", change()) })
+	eventually(f.t, "a change for the next command", func() error { return f.hq.member.Change(f.t.Context(), "test", change()) })
 }
 
 // revision returns that of the image at headquarters.
@@ -435,7 +435,7 @@ func (f *actors) actsOnImages() []act {
 			return err
 		}},
 		{method: "SteerRollout", event: "RolloutAborted", before: func() {
-			waitFor(f.t, "the first member knows the rollout, and logs its refs", func() error {
+			eventually(f.t, "the first member knows the rollout, and logs its refs", func() error {
 				if f.hq.Node.Catalog().Rollout(rollout) == nil {
 					return errors.New("not yet")
 				}
@@ -446,7 +446,7 @@ func (f *actors) actsOnImages() []act {
 			return err
 		}},
 		{method: "Verify", event: "Repaired", before: func() {
-			waitFor(f.t, "the province shows the image", func() error {
+			eventually(f.t, "the province shows the image", func() error {
 				if st, _, err := f.gd.Store.RefState(f.image); err != nil || st.BaseRevision < f.revision() {
 					return fmt.Errorf("not yet: %v, %v", st, err)
 				}

@@ -38,7 +38,7 @@ func testEventsFollow(t *testing.T) {
 		t.Errorf("%v", ev)
 	}
 	hq.push("team/app:1")
-	waitFor(t, "the push is reported", func() error {
+	eventually(t, "the push is reported", func() error {
 		select {
 		case ev := <-came:
 			if ev.GetReason() == "Published" {

@@ -27,7 +27,7 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": {url: url}}, "hq")["hq"]
 	const ref = "app/web:1"
 	hq.push(ref)
-	waitFor(t, "it is published", func() error {
+	eventually(t, "it is published", func() error {
 		st, _, err := hq.Store.RefState(ref)
 		if err == nil && st.BaseRevision == 0 {
 			err = errors.New("it is not")
@@ -39,7 +39,7 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	hq.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
-	waitFor(t, "the agent sees a tag that shows nothing", func() error {
+	eventually(t, "the agent sees a tag that shows nothing", func() error {
 		if digest := hq.shown(ref); digest != "" {
 			t.Fatalf("the tag was put back, and shows %s", digest)
 		}

@@ -186,7 +186,7 @@ func testAnnouncedOverWhatWasThereBefore(t *testing.T) {
 	reg.lags(ref.Repository, ref.Tag, lag{4, before, 0})
 	pushed := c.put(t, ref.Repository, ref.Tag, `"manifests":[],"annotations":{"n":"2"}`)
 	announce(t, a.Agent, registry.ActionPush, ref.Repository, ref.Tag, pushed)
-	waitFor(t, "the push is published", func() error {
+	eventually(t, "the push is published", func() error {
 		switch rec, _ := a.Node.Catalog().Get(ref); {
 		case rec == nil:
 			return errors.New("nothing is")

@@ -55,7 +55,7 @@ func (f *issuing) members() (all [3]*joined) {
 // issues waits until a member of headquarters has the current authority, and it is the one whose key is given.
 func (s *joined) issues(key []byte) {
 	s.t.Helper()
-	waitFor(s.t, s.Config.Site+" issues certificates", func() error {
+	eventually(s.t, s.Config.Site+" issues certificates", func() error {
 		a, err := s.issuer.Authority(s.t.Context())
 		if err == nil && key != nil && !bytes.Equal(a.Key(), key) {
 			err = errors.New("of another authority")
@@ -66,7 +66,7 @@ func (s *joined) issues(key []byte) {
 
 func (s *joined) voters(n int) {
 	s.t.Helper()
-	waitFor(s.t, s.Config.Site+" has a root", func() error {
+	eventually(s.t, s.Config.Site+" has a root", func() error {
 		if got := len(s.Node.Servers()); s.Node.Roster().Root == "" || got != n {
 			return fmt.Errorf("%d members, root %q", got, s.Node.Roster().Root)
 		}
@@ -86,7 +86,7 @@ func keyOf(t *testing.T, dir string) []byte {
 // certified waits until a site has a certificate of an authority, and trusts so many.
 func (s *joined) certified(key []byte, trusted int) {
 	s.t.Helper()
-	waitFor(s.t, s.Config.Site+" has a certificate of the new authority", func() error {
+	eventually(s.t, s.Config.Site+" has a certificate of the new authority", func() error {
 		if got := s.Identity.Certificate().Leaf.AuthorityKeyId; !bytes.Equal(got, key) || len(s.Identity.Authorities()) != trusted {
 			return fmt.Errorf("it trusts %d, and its certificate is of %x", len(s.Identity.Authorities()), got)
 		}
@@ -114,7 +114,7 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 		}
 	}
 	var key []byte
-	waitFor(t, "all have the same new authority", func() error {
+	eventually(t, "all have the same new authority", func() error {
 		key = keyOf(t, f.ca)
 		for _, s := range all {
 			if a, err := s.issuer.Authority(t.Context()); err != nil || !bytes.Equal(a.Key(), key) || bytes.Equal(key, first) {
@@ -141,7 +141,7 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 	}
 	f.hq = all[1]
 	before := gd.Identity.NotAfter()
-	waitFor(t, "the certificate of the province renews", func() error {
+	eventually(t, "the certificate of the province renews", func() error {
 		if err := gd.issuer.RenewNow(t.Context()); err != nil || !gd.Identity.NotAfter().After(before) {
 			return fmt.Errorf("not yet: %v", err)
 		}
@@ -197,7 +197,7 @@ func testAuthorityAllCertificatesEnded(t *testing.T) {
 		}
 		ended = time.Now().Add(time.Second)
 	}
-	waitFor(t, "all certificates have ended", func() error {
+	eventually(t, "all certificates have ended", func() error {
 		if !time.Now().After(ended) {
 			return errors.New("not yet")
 		}
@@ -241,11 +241,11 @@ func testRenewRemoved(t *testing.T) {
 	second := f.join("hq/gd", "gd-b")
 	second.voters(2)
 	for at, s := range map[*joined]*joined{gd: second, f.hq: all[2]} {
-		waitFor(t, s.Config.Site+" is removed", func() error {
+		eventually(t, s.Config.Site+" is removed", func() error {
 			_, err := (&admin.Server{Parts: at.admin, Local: true}).RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: s.Config.Site})
 			return err
 		})
-		waitFor(t, s.Config.Site+" gets no certificate", func() error {
+		eventually(t, s.Config.Site+" gets no certificate", func() error {
 			err := s.issuer.RenewNow(t.Context())
 			if err == nil || !strings.Contains(err.Error(), "is not a member of "+s.Config.Group+" any more") {
 				return fmt.Errorf("renewed: %v", err)
@@ -285,7 +285,7 @@ func testDoctorOneAuthority(t *testing.T) {
 			t.Fatal(err)
 		}
 		second.start()
-		waitFor(t, "doctor says "+tt.state, func() error {
+		eventually(t, "doctor says "+tt.state, func() error {
 			for _, c := range f.hq.doctor.Examine(t.Context()) {
 				if c.Name == "authority" && c.State == tt.state && strings.Contains(c.Fix, tt.fix) && strings.Contains(c.Detail+c.Fix, "hq-b") {
 					return nil
@@ -362,7 +362,7 @@ func testRotateLeaked(t *testing.T) {
 	gd.certified(key, 1)
 	gd.attached()
 	off.start()
-	waitFor(t, "a certificate of the leaked authority does not renew", func() error {
+	eventually(t, "a certificate of the leaked authority does not renew", func() error {
 		err := off.issuer.RenewNow(t.Context())
 		if err == nil || !strings.Contains(err.Error(), "the certificate can't be renewed") {
 			return fmt.Errorf("renewed: %v", err)
@@ -395,7 +395,7 @@ func testRotateLeakedAtOnce(t *testing.T) {
 		s.issues(key)
 		s.voters(len(members))
 	}
-	waitFor(t, "the site can't renew its certificate", func() error {
+	eventually(t, "the site can't renew its certificate", func() error {
 		if err := gd.issuer.RenewNow(t.Context()); err == nil || !strings.Contains(err.Error(), "the certificate can't be renewed") {
 			return fmt.Errorf("renewed: %v", err)
 		}

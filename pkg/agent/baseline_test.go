@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
@@ -23,31 +24,31 @@ import (
 type master struct {
 	*Agent
 	t    testing.TB
-	cfg  *config.Config
+	site *site
+	cfg  *config.Config // for the next start
 	stop func()
 }
 
 // newMaster prepares a site beside a registry that sends no notifications. It sweeps all the time.
 func newMaster(t testing.TB, url, more string) *master {
 	t.Helper()
-	raft, dir := freeAddr(t), t.TempDir()
-	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\n"+
-		"fabric: {listen: %q, socket: %s}\nhttp: {listen: %q}\n"+
-		"registry: {type: oci, url: %q%s}\nsweep: {interval: 200ms}\n",
-		filepath.Join(dir, "data"), raft, raft, freeAddr(t), socket(t), freeAddr(t), url, more)
-	return &master{t: t, cfg: parseConfig(t, text)}
+	s := layAtHome(t, spec{name: "hq-a", group: "hq",
+		extra: fmt.Sprintf("registry: {type: oci, url: %q%s}\nsweep: {interval: 200ms}\n", url, more)})
+	m := &master{t: t, site: s, cfg: parseConfig(t, s.settings)}
+	s.edit = func(c *config.Config, _ *env.Env) { *c = *m.cfg }
+	return m
 }
 
 func (m *master) start() *master {
 	m.t.Helper()
-	m.Agent = newAgent(m.t, m.cfg)
-	m.stop = run(m.t, m.Agent)
+	m.site.start()
+	m.Agent, m.stop = m.site.agent, m.site.stop
 	return m
 }
 
 func (m *master) ready() *master {
 	m.t.Helper()
-	waitFor(m.t, "the registry is swept", func() error {
+	eventually(m.t, "the registry is swept", func() error {
 		if checks := m.checks(); !isReady(checks) {
 			return fmt.Errorf("%v", checks)
 		}
@@ -59,7 +60,7 @@ func (m *master) ready() *master {
 // hasMarker waits until the registry has a marker, so that its loss will be noticed.
 func (m *master) hasMarker() {
 	m.t.Helper()
-	waitFor(m.t, "there is a marker", func() error {
+	eventually(m.t, "there is a marker", func() error {
 		var known history.Counts
 		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("marker %+v, %v", known, err)
@@ -77,7 +78,7 @@ func (m *master) raisedMarker() {
 		m.t.Fatal(err)
 	}
 	m.refs.Written.Set()
-	waitFor(m.t, "the marker is raised", func() error {
+	eventually(m.t, "the marker is raised", func() error {
 		var known history.Counts
 		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed <= was.Confirmed {
 			return fmt.Errorf("marker %+v, %v", known, err)
@@ -95,7 +96,7 @@ func (m *master) published(id string) bool {
 func (m *master) publishes(ids ...string) {
 	m.t.Helper()
 	for _, id := range ids {
-		waitFor(m.t, id+" is published", func() error {
+		eventually(m.t, id+" is published", func() error {
 			if !m.published(id) {
 				return fmt.Errorf("it is not, and the last sweep reports: %v", m.sweepErr())
 			}
@@ -108,7 +109,7 @@ func (m *master) publishes(ids ...string) {
 func (m *master) leaves(ids ...string) {
 	m.t.Helper()
 	slices.Sort(ids)
-	waitFor(m.t, fmt.Sprint("old images ", ids), func() error {
+	eventually(m.t, fmt.Sprint("old images ", ids), func() error {
 		var found []string
 		err := m.history.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 			found = append(found, ref.String())
@@ -162,7 +163,7 @@ func testBaselineClosedRepository(t *testing.T) {
 	c.put(t, "closed/app", "2", note("closed 2"))
 	m.publishes("closed/app:2")
 	m.leaves("closed/app:1")
-	waitFor(t, "a sweep reads all", m.sweepErr)
+	eventually(t, "a sweep reads all", m.sweepErr)
 }
 
 // TestBaseline_HangingRepository: a repository whose list never comes delays no push to another.
@@ -249,7 +250,7 @@ func testBaselinePushDuringTheFirstSweep(t *testing.T) {
 		return false
 	})
 	m := newMaster(t, g.url, "").start()
-	waitFor(t, "the names are known", func() error {
+	eventually(t, "the names are known", func() error {
 		if !m.history.HasBaseline("app/web") {
 			return errors.New("not yet")
 		}
@@ -307,7 +308,7 @@ func testBaselineRestored(t *testing.T) {
 	c.put(t, "app/web", "gone", note("gone"))
 	deleteMarker(t, direct)
 	m.start()
-	waitFor(t, "the loss is noticed", func() error {
+	eventually(t, "the loss is noticed", func() error {
 		if m.history.DistrustNow().Losses == 0 || !m.history.HasBaseline("app/web") {
 			return errors.New("not yet")
 		}
@@ -321,7 +322,7 @@ func testBaselineRestored(t *testing.T) {
 	c.put(t, "app/web", "old", note("pushed again"))
 	m.publishes("app/web:old")
 	g.refuses(nil)
-	waitFor(t, "a sweep reads all", m.sweepErr)
+	eventually(t, "a sweep reads all", m.sweepErr)
 	c.put(t, "closed/app", "2", note("closed 2"))
 	m.publishes("closed/app:2")
 	if m.published("closed/app:1") {

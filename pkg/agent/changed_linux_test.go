@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -17,26 +16,18 @@ import (
 // runMembers starts the members of headquarters in one process. The first founds the group and leads it.
 func runMembers(t *testing.T, registries ...string) []*live {
 	t.Helper()
-	var members []string
-	raft := make([]string, len(registries))
-	for i := range registries {
-		raft[i] = freeAddr(t)
-		members = append(members, fmt.Sprintf("s%d: %q", i, raft[i]))
+	var specs []spec
+	for i, kind := range registries {
+		specs = append(specs, spec{name: fmt.Sprint("s", i), group: "hq", atHome: true})
+		if kind != "embedded" {
+			specs[i].extra = "registry: {type: " + kind + "}\n"
+		}
 	}
 	var out []*live
-	for i, kind := range registries {
-		dir, reg := t.TempDir(), ""
-		if kind == "embedded" {
-			reg = freeAddr(t)
-			kind += fmt.Sprintf(", listen: %q", reg)
-		}
-		text := fmt.Sprintf("site: s%d\ngroup: hq\ndataDir: %s\n", i, filepath.Join(dir, "data")) +
-			fmt.Sprintf("raft: {listen: %q, members: {%s}}\n", raft[i], strings.Join(members, ", ")) +
-			fmt.Sprintf("fabric: {listen: %q, socket: %s}\n", freeAddr(t), socket(t)) +
-			fmt.Sprintf("http: {listen: %q}\nregistry: {type: %s}\n", freeAddr(t), kind)
-		a := newAgent(t, parseConfig(t, text))
-		run(t, a)
-		out = append(out, &live{Agent: a, t: t, reg: reg})
+	sites := lay(t, specs...)
+	for _, sp := range specs {
+		sites[sp.name].start()
+		out = append(out, sites[sp.name].inside())
 	}
 	return out
 }
@@ -86,7 +77,7 @@ func testKeepsChangingRaftLog(t *testing.T) {
 	members := runMembers(t, "embedded", "embedded", "none")
 	leader, member := members[0], members[1]
 	const ref = "app/web:1"
-	waitFor(t, "the first member leads", func() error {
+	eventually(t, "the first member leads", func() error {
 		if !leader.Node.IsRoot() {
 			return errors.New("it does not")
 		}
@@ -98,7 +89,7 @@ func testKeepsChangingRaftLog(t *testing.T) {
 	restore := readOnlyRaftLog(t, member)
 	known, _ := member.Node.Catalog().Get(at(ref))
 	leader.push(ref)
-	waitFor(t, "the leader publishes a push that the member can't replicate", func() error {
+	eventually(t, "the leader publishes a push that the member can't replicate", func() error {
 		rec, _ := leader.Node.Catalog().Get(at(ref))
 		if disk := member.Node.DiskTrouble(); disk == nil || rec.GetRevision() == known.GetRevision() {
 			return fmt.Errorf("the leader has %v, the member's raft log: %v", rec, disk)
@@ -111,7 +102,7 @@ func testKeepsChangingRaftLog(t *testing.T) {
 	}
 
 	restore()
-	waitFor(t, "both show the same", func() error {
+	eventually(t, "both show the same", func() error {
 		if a, b, p := leader.shown(ref), member.shown(ref), member.refs.ToDo(at(ref)); a != b || p != nil {
 			return fmt.Errorf("%s and %s; pending: %v", a, b, p)
 		}
@@ -127,7 +118,7 @@ func testHoldsLateCatalog(t *testing.T) {
 	members := runMembers(t, "embedded", "embedded", "none")
 	leader, member := members[0], members[1]
 	digests := []string{member.push("app/web:1"), member.push("app/web:2")}
-	waitFor(t, "the member has both", func() error {
+	eventually(t, "the member has both", func() error {
 		for i, digest := range digests {
 			if rec, _ := member.Node.Catalog().Get(at(fmt.Sprint("app/web:", i+1))); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("it has %v", rec)

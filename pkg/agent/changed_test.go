@@ -21,7 +21,7 @@ func (l *live) pause(ref, cause string) time.Duration {
 	l.t.Helper()
 	failed := func(attempts uint32) (p *treev1.PendingRef) {
 		l.t.Helper()
-		waitFor(l.t, "the site reports "+cause, func() error {
+		eventually(l.t, "the site reports "+cause, func() error {
 			p = l.refs.ToDo(at(ref))
 			if p.GetTrouble().GetCause() != cause || p.GetAttempts() < attempts || p.GetNextAttempt() == nil {
 				return fmt.Errorf("pending: %v", p)

@@ -19,12 +19,9 @@ func TestCloned(t *testing.T) { inWorld(t, testCloned) }
 func testCloned(t *testing.T) {
 	sites := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, city := sites["hq"], sites["hq/gd/sz"]
-	dir, addr := t.TempDir(), freeAddr(t)
-	cfg := parseConfig(t, fmt.Sprintf(`{site: %s, group: hq/gd/sz, dataDir: %q, raft: {listen: %q},
-fabric: {listen: %q, parents: [%q]}, http: {listen: %q}, registry: {type: embedded, listen: %q}}`,
-		city.Config.Site, dir, freeAddr(t), addr, city.Config.Fabric.Parents[0], freeAddr(t),
-		freeAddr(t)))
-	run(t, newAgent(t, cfg))
+	clone := layAtHome(t, spec{name: city.Config.Site, group: "hq/gd/sz", parents: city.Config.Fabric.Parents})
+	clone.start()
+	addr := clone.addr(7401)
 
 	ref := at("app/web:1")
 	city.shows(ref.String(), hq.push(ref.String()))
@@ -36,7 +33,7 @@ fabric: {listen: %q, parents: [%q]}, http: {listen: %q}, registry: {type: embedd
 		all := hq.overview.Where(ref, rec).GetSites()
 		return all[len(all)-1]
 	}
-	waitFor(t, "where, why and doctor name both", func() error {
+	eventually(t, "where, why and doctor name both", func() error {
 		if s := where(); s.GetState() != "unknown" || !namesBoth(s.GetReason()) {
 			return fmt.Errorf("where: %v", s)
 		}

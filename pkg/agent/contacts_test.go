@@ -10,7 +10,7 @@ func TestElected(t *testing.T) { inWorld(t, testElected) }
 
 func testElected(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	waitFor(t, "the election is reported", func() error {
+	eventually(t, "the election is reported", func() error {
 		list, _, _ := hq.Events.Since(0)
 		for _, ev := range list {
 			if ev.GetReason() == "Elected" && ev.GetType() == "Normal" {

@@ -17,7 +17,7 @@ func testDoctorNoRegistry(t *testing.T) {
 	g := &gate{url: "http://" + freeAddr(t)}
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	const want = "the registry does not answer"
-	waitFor(t, "it was noticed", func() error {
+	eventually(t, "it was noticed", func() error {
 		if got := hq.checks()["registry"]; got != want {
 			return errors.New(got)
 		}

@@ -21,7 +21,7 @@ import (
 // waitForFault waits until the tree at headquarters and the doctor of a site name a fault, or no longer do.
 func waitForFault(f *issuing, at *joined, text string, named bool) {
 	f.t.Helper()
-	waitFor(f.t, "the reports about "+text, func() error {
+	eventually(f.t, "the reports about "+text, func() error {
 		if tree := view.TreeOf(f.hq.overview.Tree("")).Text(view.Style{}); strings.Contains(tree, text) != named {
 			return fmt.Errorf("the tree is\n%s", tree)
 		}
@@ -46,7 +46,7 @@ func testFaultsStored(t *testing.T) {
 	f, ctx := newIssuing(t, time.Hour), t.Context()
 	server := &admin.Server{Parts: f.hq.admin, Local: true}
 	store := func(c *catalogv1.Change) {
-		waitFor(t, "the change is stored", func() error { return f.hq.member.Change(ctx, "alice", c) })
+		eventually(t, "the change is stored", func() error { return f.hq.member.Change(ctx, "alice", c) })
 	}
 	apply := func(name, delivery, repositories string) error {
 		_, err := server.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Upsert: true,
@@ -137,7 +137,7 @@ func testFaultsConfiguration(t *testing.T) {
 	faulty := withRate("8MBps")
 	gd.start()
 	waitForFault(f, gd, "8MBps", true)
-	waitFor(t, "the log names the fault", func() error {
+	eventually(t, "the log names the fault", func() error {
 		if lines, err := os.ReadFile(log.Name()); !strings.Contains(string(lines), "8MBps") {
 			return fmt.Errorf("it has %q, %v", lines, err)
 		}

@@ -49,7 +49,7 @@ func (l *live) putBlob(repo string, content []byte) {
 // hasBlob waits until this site's registry has a blob.
 func (l *live) hasBlob(repo, digest string) {
 	l.t.Helper()
-	waitFor(l.t, l.Config.Group+" has a blob", func() error {
+	eventually(l.t, l.Config.Group+" has a blob", func() error {
 		_, err := l.Registry.StatBlob(l.t.Context(), repo, digest)
 		return err
 	})
@@ -253,7 +253,7 @@ func testPlatformDeleted(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		waitFor(t, site.Config.Site+" has the platform again", func() error {
+		eventually(t, site.Config.Site+" has the platform again", func() error {
 			_, err := site.Registry.Resolve(t.Context(), "app/a", platform.GetDigest())
 			return err
 		})

@@ -32,13 +32,13 @@ func testFreeze(t *testing.T) {
 	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(until),
 	}}}})
-	waitFor(t, "the city knows the freeze", func() error {
+	eventually(t, "the city knows the freeze", func() error {
 		if f := city.Node.Catalog().Freezes(time.Now()); len(f) != 1 || f[0].GetGroup() != "hq/gd" {
 			return fmt.Errorf("it knows of %v", f)
 		}
 		return nil
 	})
-	waitFor(t, "headquarters knows the freeze", func() error {
+	eventually(t, "headquarters knows the freeze", func() error {
 		for _, g := range hq.Node.Health().Groups {
 			if g.GetGroup() == "hq/gd" && g.GetFreeze().GetReason() == "the fair" {
 				return nil
@@ -54,7 +54,7 @@ func testFreeze(t *testing.T) {
 	}
 	told := func(reason, words string) {
 		t.Helper()
-		waitFor(t, "headquarters tells of "+reason, func() error {
+		eventually(t, "headquarters tells of "+reason, func() error {
 			all, _, _ := hq.Events.Since(0)
 			for _, ev := range all {
 				if ev.GetReason() == reason && strings.Contains(ev.GetMessage(), words) {
@@ -73,7 +73,7 @@ func testFreeze(t *testing.T) {
 			t.Errorf("%s shows %s, want %s", l.Config.Group, d, one)
 		}
 	}
-	waitFor(t, "headquarters reports the reason", func() error {
+	eventually(t, "headquarters reports the reason", func() error {
 		raw, _ := hq.desired.Record(at("app/web:1"))
 		for _, s := range hq.overview.Where(at("app/web:1"), raw).GetSites() {
 			if frozen := s.GetGroup() != "hq"; (s.GetState() == "held" && strings.Contains(s.GetReason(), "the fair")) != frozen {
@@ -110,7 +110,7 @@ func testFreezeFromAbove(t *testing.T) {
 	ask := func(req *adminv1.SetFreezeRequest) *adminv1.SetFreezeResponse {
 		t.Helper()
 		var resp *adminv1.SetFreezeResponse
-		waitFor(t, "a freeze of the city", func() (err error) {
+		eventually(t, "a freeze of the city", func() (err error) {
 			req.Group = "hq/gd/sz/"
 			resp, err = (&admin.Server{Parts: hq.admin, Local: true}).SetFreeze(t.Context(), req)
 			return err
@@ -128,7 +128,7 @@ func testFreezeFromAbove(t *testing.T) {
 		{Repository: "app/web", Tag: "1", Digest: bad, Before: good}}}})
 	city.shows("app/web:1", good)
 	city.state("app/web:1", "held", "frozen in hq/gd/sz")
-	waitFor(t, "the tree explains it", func() error {
+	eventually(t, "the tree explains it", func() error {
 		for _, g := range hq.overview.Tree("hq/gd/sz").GetGroups() {
 			if strings.Contains(g.GetReason(), "(the fair), except for images that were rolled back: rollout r1 by local at hq (it leaks)") {
 				return nil
@@ -162,7 +162,7 @@ func testFreezeNewerPolicy(t *testing.T) {
 	hq.push("prod/web:1") // only headquarters shows it
 	gd.state("prod/web:1", "held")
 	for group, want := range map[string]string{"hq/gd": "1 prod/web:2", "hq": "2 prod/web:1"} {
-		waitFor(t, "a freeze of "+group, func() error {
+		eventually(t, "a freeze of "+group, func() error {
 			r, err := (&admin.Server{Parts: hq.admin, Local: true}).SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
 				Group: group, Reason: "the fair", Until: timestamppb.New(time.Now().Add(time.Hour))})
 			if err != nil {
@@ -294,7 +294,7 @@ func testFreezeEndsDuringADelivery(t *testing.T) {
 	two := hq.push("app/web:1")
 	<-arrives
 	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{}}})
-	waitFor(t, "the site knows that the freeze has ended", func() error {
+	eventually(t, "the site knows that the freeze has ended", func() error {
 		all, _, _ := gd.Events.Since(0)
 		for _, ev := range all {
 			if ev.GetReason() == "Thawed" {

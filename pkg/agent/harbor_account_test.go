@@ -50,7 +50,7 @@ func testHarborAccountOldVersion(t *testing.T) {
 	})
 	h.SetProject("app", harbortest.Project{})
 	m.start().ready()
-	waitFor(t, "all checks pass", func() error {
+	eventually(t, "all checks pass", func() error {
 		checks := append(m.doctor.CheckRights(t.Context()), m.checkHarbor(t, "registry: rights in Harbor"),
 			m.checkHarbor(t, "registry: account in Harbor"))
 		for _, c := range checks {

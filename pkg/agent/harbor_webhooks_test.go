@@ -55,7 +55,7 @@ func testHarborWebhooks(t *testing.T) {
 	}
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight, k.ArtifactRight = true, true })
 	h.SetProject("later", harbortest.Project{})
-	waitFor(t, "all projects have the webhook", func() error {
+	eventually(t, "all projects have the webhook", func() error {
 		for _, p := range []string{"app", "later", "fanout"} {
 			if hooks := h.Webhooks(p); len(hooks) != 1 || hooks[0].Targets[0].AuthHeader != "hush" {
 				return fmt.Errorf("%s has %+v", p, hooks)
@@ -114,7 +114,7 @@ func testHarborWebhooksShadow(t *testing.T) {
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckOK || !strings.Contains(c.Detail, "was not tested, since the agent pushes nothing in shadow mode") {
 		t.Errorf("%+v", c)
 	}
-	waitFor(t, "doctor waits for the first webhook, and does not ask to create them again", func() error {
+	eventually(t, "doctor waits for the first webhook, and does not ask to create them again", func() error {
 		checks := m.doctor.CheckNotifications(t.Context())
 		if c := checks[len(checks)-1]; !strings.Contains(c.Detail, "none has arrived yet") || strings.Contains(c.Detail, "harbor setup") {
 			return fmt.Errorf("%+v", c)

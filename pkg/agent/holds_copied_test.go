@@ -31,7 +31,7 @@ func testHoldsCopied(t *testing.T) {
 	sites := runTreeWith(t, map[string]*gate{"hq/gd": gb, "hq/gd/sz": gc}, map[string]string{"hq/gd": mode, "hq/gd/sz": mode}, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, sz := sites["hq"], sites["hq/gd"], sites["hq/gd/sz"]
 	for _, s := range sites {
-		waitFor(t, "the group can store takeovers", func() error {
+		eventually(t, "the group can store takeovers", func() error {
 			if level := s.Node.Catalog().Level(); level < catalog.AccessLevel {
 				return fmt.Errorf("level %d", level)
 			}
@@ -48,7 +48,7 @@ func testHoldsCopied(t *testing.T) {
 		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, "the site knows", func() error {
+		eventually(t, "the site knows", func() error {
 			if got := s.desired.Shadow().GetTakenOver(); slices.Contains(got, req.GetRule()) == undo {
 				return fmt.Errorf("it has %q", got)
 			}
@@ -57,7 +57,7 @@ func testHoldsCopied(t *testing.T) {
 	}
 	tags := func(name, tag, inB, inC string) {
 		t.Helper()
-		waitFor(t, name, func() error {
+		eventually(t, name, func() error {
 			if b, c := b.Tag("app/web", tag), c.Tag("app/web", tag); b != inB || c != inC {
 				return fmt.Errorf("the province has %q, and the city %q", b, c)
 			}
@@ -124,7 +124,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 		}
 		return digest
 	}
-	waitFor(t, "the registry has a marker", func() error {
+	eventually(t, "the registry has a marker", func() error {
 		if shown(registry.MarkerRepository, history.MarkerTag("hq-a")) == "" {
 			return errors.New("none")
 		}

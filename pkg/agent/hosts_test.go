@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -16,10 +15,10 @@ import (
 func TestHosts(t *testing.T) { inWorld(t, testHosts) }
 
 func testHosts(t *testing.T) {
-	addr, raft := freeAddr(t), freeAddr(t)
-	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q}\nfabric: {listen: %q}\nregistry: {type: none}\n"+
-		"http: {listen: %q, hosts: [Fanout.example.com]}\n", t.TempDir(), raft, freeAddr(t), addr)
-	run(t, newAgent(t, parseConfig(t, text)))
+	s := layAtHome(t, spec{name: "hq-a", group: "hq", extra: witness})
+	s.settings = strings.Replace(s.settings, "http: {", "http: {hosts: [Fanout.example.com], ", 1)
+	s.start()
+	addr := s.addr(7402)
 	ask := func(host string) (int, string, error) {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/healthz", nil)
 		if err != nil {
@@ -34,7 +33,7 @@ func testHosts(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		return resp.StatusCode, string(body), err
 	}
-	waitFor(t, "it answers", func() error { _, _, err := ask(addr); return err })
+	eventually(t, "it answers", func() error { _, _, err := ask(addr); return err })
 	for host, want := range map[string]int{
 		addr: 200, "[::1]:7402": 200, "[::1]": 200, "localhost:7402": 200, "fanout.example.com": 200, "FANOUT.example.com.:443": 200,
 		"evil.example": 421, "fanout.example.com.evil.example:7402": 421, "127.0.0.1.evil.example": 421, "xn--": 421,

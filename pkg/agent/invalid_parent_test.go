@@ -141,27 +141,22 @@ func TestInvalidParent(t *testing.T) {
 func testInvalidParent(t *testing.T, bad *invalidParent, words string) {
 	hq := runTree(t, nil, "hq")["hq"]
 	n := networkOf(t)
-	host := n.addHost()
+	site := lay(t, spec{name: "gd-a", group: "hq/gd", parents: []string{hq.Config.Fabric.Listen}})["gd-a"]
+	host := site.host
 	uplink, addr := n.world.Link(n.home.Name, host.Name), host.Addr(9000)
 	l, err := host.Env().Listen("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	bad.serve(t, l)
-	gd := &live{t: t, Agent: newAgent(t, parseConfig(t, fmt.Sprintf(`site: gd-a
-group: hq/gd
-dataDir: %s
-raft: {listen: %q, members: {gd-a: %[2]q}}
-fabric: {listen: %q, socket: %s, parents: [%q, %q]}
-http: {listen: %q}
-registry: {type: embedded, listen: %q}
-`, t.TempDir(), host.Addr(7401), host.Addr(7400), socket(t), addr, hq.Config.Fabric.Listen, host.Addr(7402), host.Addr(5000))))}
-	run(t, gd.Agent)
+	site.settings = strings.Replace(site.settings, "parents: [", fmt.Sprintf("parents: [%q, ", addr), 1)
+	site.start()
+	gd := site.inside()
 	first := hq.putArtifact("app/web", "1", nil).GetDigest()
 	gd.shows("app/web:1", first)
 
 	uplink.Cut()
-	waitFor(t, "the child names the reason", func() error {
+	eventually(t, "the child names the reason", func() error {
 		groups := gd.Node.Health().Groups
 		for _, g := range groups {
 			says := func(s string) bool { return strings.Contains(g.GetReason(), s) }

@@ -56,7 +56,7 @@ func testRegistryHostsKeepServing(t *testing.T) {
 	f := newIssuing(t, life)
 	gd := f.joinWithHosts("hq/gd", "gd-a", "GD.example.com", "192.0.2.7")
 	roots := x509.NewCertPool()
-	waitFor(t, "headquarters gets the registry's authority", func() error {
+	eventually(t, "headquarters gets the registry's authority", func() error {
 		r, err := f.server().RegistryAuthority(t.Context(), &adminv1.RegistryAuthorityRequest{Site: "gd-a"})
 		certs, _ := enroll.ParseChain(r.GetCertificates())
 		roots.AppendCertsFromPEM(identity.EncodePEM(certs))

@@ -112,7 +112,7 @@ func (f *issuing) token(group, site string, valid time.Duration, hosts ...string
 	f.t.Helper()
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
-	waitFor(f.t, "a token for "+site, func() (err error) {
+	eventually(f.t, "a token for "+site, func() (err error) {
 		r, err = (&admin.Server{Parts: f.hq.admin, Local: true}).CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{
 			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid), RegistryHosts: hosts})
 		return err
@@ -137,7 +137,7 @@ func (f *issuing) join(group, site string) *joined {
 
 func (s *joined) attached() {
 	s.t.Helper()
-	waitFor(s.t, s.Config.Site+" is attached", func() error {
+	eventually(s.t, s.Config.Site+" is attached", func() error {
 		if r := s.Node.Roster(); r.Root == "" || r.Parent == "" {
 			return errors.New("not yet")
 		}
@@ -161,7 +161,7 @@ func testJoinThroughTheTree(t *testing.T) {
 		t.Errorf("the parents of the city: %v", p)
 	}
 	second := f.join("hq/gd", "gd-b")
-	waitFor(t, "both are members", func() error {
+	eventually(t, "both are members", func() error {
 		if n := len(second.Node.Servers()); n != 2 {
 			return fmt.Errorf("%d members", n)
 		}
@@ -282,7 +282,7 @@ func testRenew(t *testing.T) {
 	sz := f.join("hq/gd/sz", "sz-a")
 	sz.stop()
 	ended, first := sz.Identity.NotAfter(), gd.Identity.NotAfter()
-	waitFor(t, "the certificates of the others are renewed, and that of the city has ended", func() error {
+	eventually(t, "the certificates of the others are renewed, and that of the city has ended", func() error {
 		if now := time.Now(); now.Before(ended) || !gd.Identity.NotAfter().After(first) || now.After(f.hq.Identity.NotAfter()) {
 			return errors.New("not yet")
 		}
@@ -339,7 +339,7 @@ func testRevoke(t *testing.T) {
 		}()
 	}
 	f.revoke(&adminv1.RevokeRequest{User: "alice"})
-	waitFor(t, "the province knows that", func() error {
+	eventually(t, "the province knows that", func() error {
 		if len(gd.Node.Catalog().Access().GetRevocations()) != 1 {
 			return errors.New("not yet")
 		}
@@ -347,13 +347,13 @@ func testRevoke(t *testing.T) {
 	})
 
 	f.revoke(&adminv1.RevokeRequest{Site: "gd-a"})
-	waitFor(t, "the province is cut off", func() error {
+	eventually(t, "the province is cut off", func() error {
 		if gd.Node.Roster().Parent != "" {
 			return errors.New("it is attached")
 		}
 		return nil
 	})
-	waitFor(t, "tree says what is wrong and what brings it back", func() error {
+	eventually(t, "tree says what is wrong and what brings it back", func() error {
 		groups := f.hq.overview.Tree("hq/gd").GetGroups()
 		if len(groups) != 1 || len(groups[0].GetMembers()) != 1 || !strings.Contains(groups[0].GetReason(), "gd-a was revoked by local") ||
 			!strings.Contains(groups[0].GetMembers()[0].GetTrouble().GetMend(), "token create --group hq/gd --site gd-a") {
@@ -399,7 +399,7 @@ func testRotate(t *testing.T) {
 	}
 	changed := func(s *joined, trusted int) {
 		t.Helper()
-		waitFor(t, s.Config.Site+" has changed to the new authority", func() error {
+		eventually(t, s.Config.Site+" has changed to the new authority", func() error {
 			if got := s.Identity.Certificate().Leaf.AuthorityKeyId; !bytes.Equal(got, next.Key()) || len(s.Identity.Authorities()) != trusted {
 				return fmt.Errorf("it trusts %d, and its certificate is of %x", len(s.Identity.Authorities()), got)
 			}
@@ -431,7 +431,7 @@ func TestRenew_JoinedUnseen(t *testing.T) { inWorld(t, testRenewJoinedUnseen) }
 func testRenewJoinedUnseen(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	hn := f.join("hq/hn", "hn-a")
-	waitFor(t, "headquarters knows the site", func() error {
+	eventually(t, "headquarters knows the site", func() error {
 		if g, _ := f.hq.Node.Catalog().Group("hq/hn"); len(g.GetSites()) != 1 {
 			return errors.New("not yet")
 		}

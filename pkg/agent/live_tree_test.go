@@ -32,6 +32,9 @@ type live struct {
 	reg string // HOST:PORT of its registry
 }
 
+// inside returns the view from inside the agent that runs now.
+func (s *site) inside() *live { return &live{Agent: s.agent, t: s.t, reg: s.addr(5000)} }
+
 // gate is a proxy in front of a registry. It records writes, and refuses requests as a test demands.
 type gate struct {
 	url string
@@ -122,7 +125,7 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 	for _, sp := range specs {
 		s := sites[sp.name]
 		s.start()
-		out[s.group] = &live{Agent: s.agent, t: t, reg: s.addr(5000)}
+		out[s.group] = s.inside()
 		if g := gates[s.group]; g != nil {
 			out[s.group].reg = strings.TrimPrefix(g.url, "http://")
 		}
@@ -188,7 +191,7 @@ func (l *live) observed(ref string) (string, error) {
 
 func (l *live) shows(ref, digest string) {
 	l.t.Helper()
-	waitFor(l.t, l.Config.Group+" shows "+ref, func() error {
+	eventually(l.t, l.Config.Group+" shows "+ref, func() error {
 		if d, err := l.observed(ref); err != nil || d != digest {
 			p, _ := l.refs.AllPending()
 			return fmt.Errorf("it shows %q (error %v), want %q; pending: %v", d, err, digest, p[ref])
@@ -200,7 +203,7 @@ func (l *live) shows(ref, digest string) {
 // state waits until this site reports a state of a ref; empty: the ref is not pending.
 func (l *live) state(ref, state string, words ...string) {
 	l.t.Helper()
-	waitFor(l.t, l.Config.Group+" reports "+ref+" as "+state, func() error {
+	eventually(l.t, l.Config.Group+" reports "+ref+" as "+state, func() error {
 		all, _ := l.refs.AllPending()
 		p := all[ref]
 		if p.GetState() != state {
@@ -296,7 +299,7 @@ func (l *live) ship(id, tag string, soak time.Duration, services ...string) (ima
 	for _, s := range services {
 		ref := "prod/" + s + ":" + tag
 		refs, images = append(refs, ref), append(images, l.push(ref))
-		waitFor(l.t, ref+" is in the catalog", func() error {
+		eventually(l.t, ref+" is in the catalog", func() error {
 			if raw, _ := l.desired.Record(at(ref)); raw == nil {
 				return fmt.Errorf("not yet")
 			}
@@ -316,7 +319,7 @@ func (l *live) ship(id, tag string, soak time.Duration, services ...string) (ima
 // reaches waits until a rollout is in a phase.
 func (l *live) reaches(id, phase string) {
 	l.t.Helper()
-	waitFor(l.t, id+" is "+phase, func() error {
+	eventually(l.t, id+" is "+phase, func() error {
 		if r := l.Node.Catalog().Rollout(id); r.GetPhase() != phase {
 			return fmt.Errorf("%v", r)
 		}
@@ -354,7 +357,7 @@ func (l *live) steer(id, verb string) {
 func (l *live) holdsContent(ref, digest string) {
 	l.t.Helper()
 	repo := at(ref).Repository
-	waitFor(l.t, l.Config.Group+" holds "+ref, func() error {
+	eventually(l.t, l.Config.Group+" holds "+ref, func() error {
 		if held := l.shown(repo + ":" + local.HoldTag(digest)); held != digest {
 			return fmt.Errorf("the hold shows %q", held)
 		}

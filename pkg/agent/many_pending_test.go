@@ -25,7 +25,7 @@ func (l *live) stateAt(ref, site string) *adminv1.SiteRef {
 
 func (l *live) reportsAt(ref, site, state string) {
 	l.t.Helper()
-	waitFor(l.t, ref+" is "+state+" at "+site, func() error {
+	eventually(l.t, ref+" is "+state+" at "+site, func() error {
 		if s := l.stateAt(ref, site); s.GetState() != state {
 			return fmt.Errorf("it is %v", s)
 		}
@@ -50,7 +50,7 @@ func testManyPending(t *testing.T) {
 	for i := range many {
 		central.put(t, fmt.Sprint("old/app", i%10), fmt.Sprint(i), note("old"))
 	}
-	waitFor(t, "the tree has the numbers", func() error {
+	eventually(t, "the tree has the numbers", func() error {
 		m := hq.overview.Tree("hq/gd").GetGroups()[0].GetMembers()[0]
 		if m.GetState() != "synced" || m.GetAcceptedMissing() != many-1 || m.GetAcceptedChanged() != 1 {
 			return fmt.Errorf("%v", m)
@@ -93,7 +93,7 @@ func testAcceptedNewRecord(t *testing.T) {
 	raw, _ := hq.desired.Record(ref)
 	behind := &treev1.SiteHealth{Site: "s0", Group: "hq", State: "synced", Revision: raw.GetRevision() - 1}
 	// A worker that looks at the ref again ends the difference, so each attempt reports it.
-	waitFor(t, "it waits before the site has the record", func() error {
+	eventually(t, "it waits before the site has the record", func() error {
 		hq.refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Accepted, Reason: "deleted here"})
 		accepted := hq.stateAt("app/web:1", "s0")
 		s := hq.overview.SiteRef(hq.Node.Health(ref), behind, ref, raw)
@@ -102,7 +102,7 @@ func testAcceptedNewRecord(t *testing.T) {
 		}
 		return nil
 	})
-	waitFor(t, "it waits before the site has decided on the record", func() error {
+	eventually(t, "it waits before the site has decided on the record", func() error {
 		hq.refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Accepted, Reason: "deleted here"})
 		hq.refs.Want(ref, raw.GetRevision()+1)
 		if p := hq.refs.Pending(ref); p.GetState() != "waiting" {

@@ -24,7 +24,7 @@ func TestMarker_DistributionCollects(t *testing.T) { inWorld(t, testMarkerDistri
 
 func testMarkerDistributionCollects(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	waitFor(t, "the registry has a marker", func() error {
+	eventually(t, "the registry has a marker", func() error {
 		_, err := hq.Registry.Resolve(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site))
 		return err
 	})
@@ -76,7 +76,7 @@ func testMarkerEarlierForm(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.start().ready()
-	waitFor(t, "the marker is an ordinary image", func() error {
+	eventually(t, "the marker is an ordinary image", func() error {
 		img, now := read()
 		manifest, err := img.Manifest()
 		if err != nil || !manifest.Config.MediaType.IsConfig() || len(manifest.Layers) != 1 || now == counter || now == "" {

@@ -34,8 +34,8 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 			return nil
 		}
 	}
-	waitFor(t, "the catalog has the first push", shows(old))
-	waitFor(t, "the registry has a marker", func() error {
+	eventually(t, "the catalog has the first push", shows(old))
+	eventually(t, "the registry has a marker", func() error {
 		var known history.Counts
 		if err := hq.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("%v, %v", known, err)
@@ -64,13 +64,13 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	hq.notice(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),
 	})
-	waitFor(t, "the loss is noticed", func() error {
+	eventually(t, "the loss is noticed", func() error {
 		if hq.history.DistrustNow().Losses == 0 {
 			return fmt.Errorf("not yet")
 		}
 		return nil
 	})
-	waitFor(t, "the catalog has the second push", shows(digest.String()))
+	eventually(t, "the catalog has the second push", shows(digest.String()))
 	hq.shows("app/web:1", digest.String())
 }
 
@@ -109,7 +109,7 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	m.raisedMarker()
 	s.use(t, after)
 	m.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
-	waitFor(t, "the push is published", func() error {
+	eventually(t, "the push is published", func() error {
 		if rec, _ := m.Node.Catalog().Get(at(ref)); rec.GetTarget().GetDigest() != second.Load() {
 			return fmt.Errorf("%v was pushed, and it has %v", second.Load(), rec)
 		}
@@ -170,7 +170,7 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 				added: push(after, added, "new", true), unreported: old}
 			until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 })
 			for id, digest := range want {
-				waitFor(t, id+" is published", func() error {
+				eventually(t, id+" is published", func() error {
 					rec, _ := m.Node.Catalog().Get(at(id))
 					if got := rec.GetTarget().GetDigest(); got != digest {
 						return fmt.Errorf("%s, want %s", got, digest)

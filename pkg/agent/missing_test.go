@@ -37,7 +37,7 @@ func testMissing(t *testing.T) {
 	says := func(repos string) {
 		t.Helper()
 		want := "create " + repos + " in " + g.url
-		waitFor(t, want, func() error {
+		eventually(t, want, func() error {
 			gd.missing.Search(t.Context())
 			told := map[string]string{"why": hq.why("app/c:1", "s1").GetMend(),
 				"tree": hq.overview.Tree("hq/gd").GetGroups()[0].GetMembers()[0].GetTrouble().GetMend()}

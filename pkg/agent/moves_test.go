@@ -49,7 +49,7 @@ func testStagedTogetherOrNotAtAll(t *testing.T) {
 	hq.promote("r2", refs, same, "hq/gd")
 	hq.observe("r2", "hq/gd", catalog.ObservedStaged)
 	gd.state("prod/web:1", "failed", "quota")
-	waitFor(t, "prod/api:1 is restored", func() error {
+	eventually(t, "prod/api:1 is restored", func() error {
 		moved, back := 0, gd.shown("prod/api:1")
 		gdReg.mu.Lock()
 		for _, w := range gdReg.written {
@@ -92,7 +92,7 @@ func testStagedAfterATakeover(t *testing.T) {
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.stage("prod/**")
-	waitFor(t, "headquarters has feature level 3", func() error {
+	eventually(t, "headquarters has feature level 3", func() error {
 		if level := hq.Node.Catalog().Level(); level < 3 {
 			return fmt.Errorf("it has %d", level)
 		}
@@ -117,7 +117,7 @@ func testStagedAfterATakeover(t *testing.T) {
 		return false
 	})
 	fix := hq.push("prod/api:fix")
-	waitFor(t, "the hotfix is published", func() error {
+	eventually(t, "the hotfix is published", func() error {
 		if raw, _ := hq.desired.Record(at("prod/api:fix")); raw == nil {
 			return errors.New("there is no record")
 		}
@@ -188,7 +188,7 @@ func testRollbackNewTagsTogether(t *testing.T) {
 		gd.shows(ref, "")
 		gd.state(ref, "held")
 	}
-	waitFor(t, "the rollback ends", func() error {
+	eventually(t, "the rollback ends", func() error {
 		if p := hq.Node.Catalog().Rollout("r1").GetPhase(); p != catalog.RolloutRolledBack {
 			return fmt.Errorf("it is %s", p)
 		}
@@ -206,7 +206,7 @@ func testRollbackNewTagsTogether(t *testing.T) {
 	gd.state("prod/api:1", "held")
 	gd.state("prod/web:1", "failed", "cannot remove a tag alone")
 	gd.shows("prod/web:1", is["prod/web:1"])
-	waitFor(t, "the group has failed", func() error {
+	eventually(t, "the group has failed", func() error {
 		gd.retryFailed(hq, "prod/web:1")
 		if g := hq.Node.Catalog().Rollout("r2").GetGroups()[0]; g.GetPhase() != catalog.GroupFailed {
 			return fmt.Errorf("it is %s: %s", g.GetPhase(), g.GetReason())

@@ -37,7 +37,7 @@ func TestOtherKinds(t *testing.T) { inWorld(t, testOtherKinds) }
 func testOtherKinds(t *testing.T) {
 	hq := runTree(t, nil, "hq", "hq/gd")["hq"]
 	hq.push("team/app:1.0")
-	waitFor(t, "headquarters knows the ref and the province", func() error {
+	eventually(t, "headquarters knows the ref and the province", func() error {
 		_, known := hq.overview.FindRef("team/app:1.0")
 		if !known || !slices.ContainsFunc(hq.Node.Health().Sites, func(h *treev1.SiteHealth) bool { return h.GetSite() == "s1" }) {
 			return errors.New("not yet")

@@ -52,7 +52,7 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 	m := newMaster(t, direct, "")
 	m.cfg.Notify = []config.Notify{{URL: hook}}
 	m.start().ready()
-	hq := &live{Agent: m.Agent, t: t}
+	hq := m.site.inside()
 	digest := "sha256:" + strings.Repeat("a", 64)
 	start := func(id string) {
 		t.Helper()
@@ -63,14 +63,14 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r}}})
 		hq.steer(id, catalog.SteerAbort)
 	}
-	waitFor(t, "headquarters has the newest feature level", func() error {
+	eventually(t, "headquarters has the newest feature level", func() error {
 		if level := m.Node.Catalog().Level(); level < catalog.ArchiveLevel {
 			return fmt.Errorf("it has %d", level)
 		}
 		return nil
 	})
 	start("r1")
-	waitFor(t, "the first step is refused", func() error {
+	eventually(t, "the first step is refused", func() error {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(refused) == 0 {
@@ -91,7 +91,7 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 	accepts = true
 	mu.Unlock()
 	m.start()
-	waitFor(t, "all steps arrive", func() error {
+	eventually(t, "all steps arrive", func() error {
 		mu.Lock()
 		defer mu.Unlock()
 		for _, s := range r.GetSteps() {

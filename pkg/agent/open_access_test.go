@@ -31,7 +31,7 @@ func testOpenAccess(t *testing.T) {
 	}
 	set := func(table *catalogv1.Access) (now *catalogv1.Access) {
 		t.Helper()
-		waitFor(t, "the table applies", func() error { // refused until the new root knows the version of each member
+		eventually(t, "the table applies", func() error { // refused until the new root knows the version of each member
 			r, err := (&admin.Server{Parts: s.admin, Local: true}).SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: table})
 			now = r.GetAccess()
 			return err

@@ -167,3 +167,81 @@ func testKeepAfterSubscribingAgain(t *testing.T) {
 	a.shows("app/web:3", newest)
 	eventually(t, "the old tag is removed", func() error { return a.gone("app/web:1") })
 }
+
+// A province shows only the newest tags of each repository. It removes older ones that it delivered, and delivers them
+// again when the newer ones are deleted. Tags that were pushed there are left alone. A city below gets all tags.
+func TestKeepTheNewest(t *testing.T) { inWorld(t, testKeepTheNewest) }
+
+func testKeepTheNewest(t *testing.T) {
+	const often = "sweep: {interval: 2s}\n"
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/gd/sz", extra: often},
+		spec{name: "gd-a", group: "hq/gd", extra: often + "subscribe: {keep: 3}\ndrift: {changed: report}\n"})
+	hq, gd, sz, digests := all["hq-a"], all["gd-a"], all["sz-a"], map[string]string{}
+	tag := func(n int) string { return fmt.Sprint("app/web:v", n) }
+	cosign := func(n int) string { return "app/web:" + catalog.SignatureTags(digests[tag(n)])[0] }
+	shown := func(s *site, refs ...string) {
+		t.Helper()
+		for _, ref := range refs {
+			s.shows(ref, digests[ref])
+		}
+	}
+	publish := func(ref string) {
+		digests[ref] = hq.push(ref, image(1<<10, 1))
+		shown(gd, ref)
+	}
+	for n := 1; n <= 3; n++ {
+		publish(tag(n))
+		publish(cosign(n))
+	}
+	local, drifted := gd.push("app/web:local", image(1<<10, 1)), gd.push(tag(2), image(1<<10, 1))
+	gd.reports("Drift")
+	for n := 4; n <= 6; n++ {
+		publish(tag(n))
+	}
+	gd.loses(tag(1), tag(3), cosign(1), cosign(3))
+	shown(gd, tag(4), tag(5), tag(6))
+	gd.shows(tag(2), drifted)
+	if held := gd.holdFiles(); len(held) > 0 {
+		t.Errorf("what is not kept is held: %v", held)
+	}
+	for _, asked := range []*site{hq, gd} {
+		asked.where(tag(1), "gd-a", inState("unsubscribed"))
+		asked.where(tag(6), "gd-a", inState("delivered"))
+		asked.where(tag(1), "sz-a", inState("delivered"))
+	}
+
+	hq.unpublish(tag(6))
+	gd.loses(tag(6))
+	shown(gd, tag(3), cosign(3))
+
+	gd.restartWith("keep: 3", "keep: 1")
+	gd.loses(tag(3), tag(4), cosign(3))
+	shown(gd, tag(5))
+	gd.restartWith("keep: 1", "keep: 0")
+	shown(gd, tag(1), cosign(1), tag(3), tag(4), tag(5))
+	gd.shows("app/web:local", local)
+	sz.loses(tag(6))
+	shown(sz, tag(1), tag(2), tag(3), tag(4), tag(5), cosign(1), cosign(2), cosign(3))
+}
+
+// The delivery of a tag stops when newer tags take its place.
+func TestKeepEndsADelivery(t *testing.T) { inWorld(t, testKeepEndsADelivery) }
+
+func testKeepEndsADelivery(t *testing.T) {
+	const size = 8 * mib
+	all := start(t, spec{name: "hq-a", group: "hq"},
+		spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {keep: 1}\nlimits: {download: 4Mbps}\n"})
+	hq, gd := all["hq-a"], all["gd-a"]
+	hq.push("app/web:v1", image(size, 1))
+	until(t, "the first is being delivered", func() bool { return received(gd) > mib })
+	gd.shows("app/web:v2", hq.push("app/web:v2", image(1<<10, 1)))
+	until(t, "nothing is left to do", func() bool {
+		m := gd.groups()["hq/gd"].GetMembers()[0]
+		return m.GetState() == "synced" && m.GetBytesLeft() == 0 && sum("fanout_transfer_active_flights", gd) == 0
+	})
+	if n := received(gd); n >= size {
+		t.Errorf("%v bytes of %d have come", n, size)
+	}
+	must(t, gd.gone("app/web:v1"))
+	hq.where("app/web:v1", "gd-a", inState("unsubscribed"))
+}

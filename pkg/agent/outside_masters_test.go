@@ -300,3 +300,51 @@ func TestChangeIsSeenByItsProposer(t *testing.T) {
 		}
 	})
 }
+
+// Two masters become equal again without any command: after one was down, after the other was, and after the network
+// between them failed while both received pushes.
+func TestTwoMastersRepairThemselves(t *testing.T) { inWorld(t, testTwoMastersRepairThemselves) }
+
+func testTwoMastersRepairThemselves(t *testing.T) {
+	m := startMasters(t, spec{own: true})
+	other := map[*site]*site{m.a: m.b, m.b: m.a}
+	m.push(m.a, "app/web:latest")
+	m.push(m.b, "app/api:latest")
+	m.settled()
+	for _, down := range []*site{m.a, m.b} {
+		down.killRegistry()
+		down.kill()
+		m.push(other[down], "app/web:latest")
+		m.push(other[down], "app/web:without-"+down.name)
+		m.equal(other[down], m.gd)
+		down.startRegistry(true)
+		down.start()
+		m.settled()
+	}
+	m.a.hasNoConflicts()
+
+	for i, root := range []*site{m.a, m.b} {
+		cut, link := other[root], m.a.linkTo(m.b)
+		root.lead()
+		link.Silence() // the witness still reaches both
+		atBoth := "app/web:at-both-under-" + root.name
+		lost := cut.push(atBoth, image(1<<10, 1))
+		cut.push("app/api:latest", image(1<<10, 1))
+		m.push(root, atBoth)
+		m.push(root, "app/web:latest")
+		m.equal(root, m.gd)
+		time.Sleep(3 * time.Second) // so that the times of the pushes decide
+		m.push(cut, "app/web:latest")
+		m.push(cut, "app/web:only-at-"+cut.name)
+		m.push(root, "app/api:latest")
+		time.Sleep(time.Second)
+		must(t, root.gone("app/web:only-at-"+cut.name))
+		link.Heal()
+		m.settled()
+		// Only of two pushes at about the same time is it unknown which was later.
+		eventually(t, "the push that lost is listed", func() error { return m.b.lists(lost) })
+		if got, err := m.b.admin.Conflicts(t.Context(), &adminv1.ConflictsRequest{}); len(got.GetConflicts()) != i+1 {
+			t.Errorf("conflicts: %v, %v", got, err)
+		}
+	}
+}

@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -196,4 +199,59 @@ func testRefusalsOnListing(t *testing.T, place, path string) {
 		gd.shows("app/a:"+r.name, digest)
 		hq.treeSays("hq-a", "synced")
 	}
+}
+
+// A repository hangs with more tags than there are workers.
+func TestHangingRepositoryHoldsUpNoOther(t *testing.T) {
+	inWorld(t, testHangingRepositoryHoldsUpNoOther)
+}
+
+func testHangingRepositoryHoldsUpNoOther(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+	hq, gd, img := all["hq-a"], all["gd-a"], image(1<<10, 1)
+	remove := gd.faulty.AddFault(harbortest.Fault{Match: harbortest.On("", "/v2/app/hangs/"), Hang: true})
+	for i := range 40 {
+		hq.push(fmt.Sprint("app/hangs:", i), img)
+	}
+	began := time.Now()
+	gd.shows("app/other:1", hq.push("app/other:1", image(1<<10, 1)))
+	if took := time.Since(began); took > 5*time.Second {
+		t.Errorf("another repository's image was held up for %s", took)
+	}
+	remove()
+	hq.treeSays("gd-a", "synced")
+	gd.shows("app/hangs:39", img.Manifest.Digest)
+}
+
+// A registry has lost a layer, which the next image contains, too. The agent doesn't know that until the registry rejects
+// the manifest. Then it asks for all blobs of the image, and sends exactly those that are missing.
+func TestRegistryThatForgotABlob(t *testing.T) { inWorld(t, testRegistryThatForgotABlob) }
+
+func testRegistryThatForgotABlob(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+	hq, gd, base := all["hq-a"], all["gd-a"], registrytest.Bytes(0, 256<<10)
+	deliver := func(n uint64, manifests, blobs int) {
+		t.Helper()
+		gd.faulty.Requests()
+		ref, puts := fmt.Sprint("app/web:", n), map[string]int{}
+		gd.shows(ref, hq.push(ref, registrytest.NewImage(n, base, registrytest.Bytes(n, 1<<10))))
+		for _, r := range gd.faulty.Requests() {
+			if r.Method == http.MethodPut {
+				puts[path.Dir(r.Path)]++
+			}
+		}
+		if puts["/v2/app/web/manifests"] != manifests || puts["/v2/app/web/blobs/uploads"] != blobs {
+			t.Errorf("%s: %v were put, want %d manifests and %d blobs", ref, puts, manifests, blobs)
+		}
+	}
+	deliver(1, 1, 3)
+	gd.faulty.RemoveBlob("app/web", registry.DigestOf(base))
+	carried := meter(t, hq.linkTo(gd))
+	deliver(2, 2, 3) // the manifest is refused, and repeated
+	carried(0, int64(len(base)))
+
+	// The errors of some registries name no blob, which makes no difference.
+	gd.faulty.AddFault(harbortest.Fault{Match: harbortest.On("PUT", "/v2/app/web/manifests/"), Times: 1,
+		Status: http.StatusBadRequest, Code: "MANIFEST_BLOB_UNKNOWN", Message: "blob unknown to registry"})
+	deliver(3, 2, 2)
 }

@@ -226,3 +226,51 @@ func testGroupOfWitnesses(t *testing.T) {
 	all["gz-a"].shows("app/web:1", digest)
 	carried(2*mib, 0)
 }
+
+// Whichever images and repositories share a blob, it crosses each link once. The city receives it while the province does.
+func TestBlobsCrossEachLinkOnce(t *testing.T) { inWorld(t, testBlobsCrossEachLinkOnce) }
+
+func testBlobsCrossEachLinkOnce(t *testing.T) {
+	const size = 256 << 10
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
+		spec{name: "sz-a", group: "hq/gd/sz"})
+	hq, city := all["hq-a"], all["sz-a"]
+	all["gd-a"].lead()
+	hq.carrierOf("hq/gd", "gd-b")
+	links := []*world.Link{hq.world.Link("hq", "hq/gd"), hq.world.Link("hq/gd", "hq/gd/sz"), all["gd-a"].linkTo(all["gd-b"])}
+	links[0].Shape(8*world.Mbit, time.Millisecond)
+	crosses := func(content int64, images map[string]registrytest.Image, meanwhile ...func()) {
+		t.Helper()
+		for _, l := range links {
+			defer meter(t, l)(content, 0)
+		}
+		for ref, img := range images {
+			hq.push(ref, img)
+		}
+		for _, f := range meanwhile {
+			f()
+		}
+		for ref, img := range images {
+			hq.quiet(ref, img.Manifest.Digest)
+			for _, s := range all {
+				s.shows(ref, img.Manifest.Digest)
+			}
+		}
+	}
+	type images = map[string]registrytest.Image
+	shared := registrytest.Bytes(0, 12*size)
+	with := func(config, layer uint64) registrytest.Image {
+		return registrytest.NewImage(config, shared, registrytest.Bytes(layer, size))
+	}
+	crosses(14*size, images{"app/one:1": with(1, 1), "app/two:1": with(2, 2)}, func() {
+		until(t, "the city has some of the large layer", func() bool { return links[1].Forward.Bytes() > 3*size })
+		if n := links[0].Forward.Bytes(); n > 8*size {
+			t.Errorf("the province has taken %d bytes by then", n)
+		}
+	})
+	crosses(size, images{"app/one:2": with(3, 3)})
+	crosses(0, images{"app/api:1": with(3, 3), "app/other:1": with(4, 3)})
+	if city.spooled(shared) || !all["gd-a"].spooled(shared) {
+		t.Error("only a site from which others fetch should keep a second copy")
+	}
+}

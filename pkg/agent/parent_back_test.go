@@ -19,7 +19,7 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 	hq, m := newMaster(t, g.url, "").start().ready(), newMaster(t, embeddedRegistry(t), "")
 	m.cfg.Site, m.cfg.Group, m.cfg.Fabric.Parents = "gd-a", "hq/gd", []string{hq.cfg.Fabric.Listen}
 	m.cfg.Raft.Members, m.cfg.Sweep.Interval = map[string]string{"gd-a": m.cfg.Raft.Listen}, time.Hour
-	gd := &live{Agent: m.start().ready().Agent, t: t}
+	gd := m.start().ready().site.inside()
 
 	g.refuses(func(r *http.Request) bool { // the parent goes away while it sends the layers
 		sends := r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/v2/app/web/blobs/")
@@ -33,7 +33,7 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 	hq.stop()
 	g.refuses(nil)
 	var next time.Time
-	waitFor(t, "the next attempt is some seconds away", func() error {
+	eventually(t, "the next attempt is some seconds away", func() error {
 		p := gd.refs.Pending(at(ref))
 		if next = p.GetNextAttempt().AsTime(); p.GetAttempts() < 6 || time.Until(next) < 5*time.Second {
 			return fmt.Errorf("it reports %v", p)

@@ -37,7 +37,7 @@ func testPastedNames(t *testing.T) {
 		return out
 	}
 	const all = "quay.io/tool:1 3/3, team/app:1.0 3/3, team/app:2.0 3/3, tool:1 3/3, web/app:1 3/3"
-	waitFor(t, "all images are everywhere", func() error {
+	eventually(t, "all images are everywhere", func() error {
 		if got := strings.Join(images(), ", "); got != all {
 			return errors.New(got)
 		}
@@ -121,7 +121,7 @@ func testPastedNames(t *testing.T) {
 	}
 	hq.stage("prod/**")
 	staged := hq.push("prod/app:7")
-	waitFor(t, "the digest of a push that waits can be promoted", func() error {
+	eventually(t, "the digest of a push that waits can be promoted", func() error {
 		r, err := client.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/app@" + staged}, As: "live", DryRun: true})
 		if err == nil && r.GetRollout().GetItems()[0].GetSourceTag() != "7" {
 			err = fmt.Errorf("%v", r)

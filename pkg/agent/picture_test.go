@@ -33,7 +33,7 @@ func testTreeWorstAndLag(t *testing.T) {
 	hq.push("app/web:1")
 	tree["hq/gd"].state("app/web:1", "failed")
 	var groups []*adminv1.TreeGroup
-	waitFor(t, "headquarters reports it", func() error {
+	eventually(t, "headquarters reports it", func() error {
 		groups = hq.overview.Tree("").GetGroups()
 		if len(groups) != 2 || len(groups[1].GetMembers()) != 1 ||
 			groups[1].GetMembers()[0].GetState() != "degraded" || groups[0].GetState() != "synced" {
@@ -66,7 +66,7 @@ func testTreeWorstAndLag(t *testing.T) {
 	})
 	tree["hq/gd"].Queue.Hurry()
 	<-hung
-	waitFor(t, "it is degraded while the next attempt hangs", func() error {
+	eventually(t, "it is degraded while the next attempt hangs", func() error {
 		m := hq.overview.Tree("").GetGroups()[1].GetMembers()[0]
 		if m.GetState() != "degraded" || !strings.Contains(m.GetReason(), "app/web:1") ||
 			m.GetTrouble().GetStatus() != http.StatusForbidden ||
@@ -76,7 +76,7 @@ func testTreeWorstAndLag(t *testing.T) {
 		return nil
 	})
 	let()
-	waitFor(t, "it recovers", func() error {
+	eventually(t, "it recovers", func() error {
 		groups := hq.overview.Tree("").GetGroups()
 		if groups[0].GetWorst() != "synced" || groups[1].GetLagSeconds() != 0 {
 			return fmt.Errorf("%v", groups)
@@ -92,14 +92,14 @@ func testTreeRateOfNothing(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.push("app/web:1")
-	waitFor(t, "content arrives", func() error {
+	eventually(t, "content arrives", func() error {
 		if gd.sites.Fetcher.Rate() == 0 {
 			return errors.New("the rate is 0")
 		}
 		return nil
 	})
 	gd.state("app/web:1", "")
-	waitFor(t, "no transfer is active", func() error {
+	eventually(t, "no transfer is active", func() error {
 		if n := len(gd.sites.Fetcher.Active()); n > 0 {
 			return fmt.Errorf("%d are", n)
 		}
@@ -109,7 +109,7 @@ func testTreeRateOfNothing(t *testing.T) {
 	if h := gd.health.Describe(new(report.Tally), 1, false); mean == 0 || h.GetRate() != 0 {
 		t.Errorf("the mean is %d, and the rate %d", mean, h.GetRate())
 	}
-	waitFor(t, "headquarters reports it", func() error {
+	eventually(t, "headquarters reports it", func() error {
 		for _, g := range hq.overview.Tree("hq/gd").GetGroups() {
 			if m := g.GetMembers()[0]; m.GetState() != "synced" || m.GetRate() != 0 {
 				return fmt.Errorf("%v", m)
@@ -150,7 +150,7 @@ func testTreeLagOfTheUnheard(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	hq.push("app/web:1")
 	var head uint64
-	waitFor(t, "it is published", func() error {
+	eventually(t, "it is published", func() error {
 		if head = hq.Node.Roster().Head; head == 0 {
 			return errors.New("nothing is")
 		}
@@ -186,7 +186,7 @@ func testWhereSinceIsNotBeforeThePush(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	ref := at("app/web:1")
 	hq.push(ref.String())
-	waitFor(t, "it is published", func() error {
+	eventually(t, "it is published", func() error {
 		if raw, _ := hq.desired.Record(ref); raw == nil {
 			return errors.New("it is not")
 		}

@@ -29,7 +29,7 @@ func testProjects(t *testing.T) {
 		map[string]string{"hq": "sweep: {interval: 200ms}\n"}, "hq", "hq/gd", "hq/gd/sz", "hq/hn", "hq/hb")
 	digest := tree["hq"].push("team/app:1")
 	tree["hq"].push("safe/app:1")
-	waitFor(t, "a project that requires scans does not scan again when a tag moves", func() error {
+	eventually(t, "a project that requires scans does not scan again when a tag moves", func() error {
 		if got, _ := gd.Project("safe"); got.Metadata["prevent_vul"] != "true" || got.Metadata["auto_scan"] != "" {
 			return fmt.Errorf("it is %+v", got)
 		}
@@ -46,7 +46,7 @@ func testProjects(t *testing.T) {
 		{"hq/hb", "mirror", renames, harbortest.Project{Metadata: private}}, // it may get images of private projects, too
 		{"hq/hn", "fanout", hn, harbortest.Project{Metadata: private}},
 	} {
-		waitFor(t, site.group+" has the image", func() error {
+		eventually(t, site.group+" has the image", func() error {
 			repo := map[bool]string{true: "mirror/team/app", false: "team/app"}[site.project == "mirror"]
 			if got := site.harbor.Tag(repo, "1"); got != digest {
 				return fmt.Errorf("it has %q", got)

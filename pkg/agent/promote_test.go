@@ -140,14 +140,14 @@ func testPromoteRefusedByGate(t *testing.T) {
 			t.Fatal(err)
 		}
 		id := r.GetRollout().GetId()
-		waitFor(t, "it waits for the approval", func() error {
+		eventually(t, "it waits for the approval", func() error {
 			if r := hq.Node.Catalog().Rollout(id); r.GetPhase() != catalog.RolloutAwaitingApproval {
 				return fmt.Errorf("%v", r)
 			}
 			return nil
 		})
 		hq.steer(id, catalog.SteerReject)
-		waitFor(t, "the answer names the gate", func() error {
+		eventually(t, "the answer names the gate", func() error {
 			w := hq.why("prod/web:1", "s1")
 			if !strings.Contains(w.GetAnswer(), "refused by a gate of wave first (rejected by") || !strings.HasPrefix(w.GetMend(), "push a fixed image") {
 				return fmt.Errorf("%s: %v", when, w)
@@ -189,7 +189,7 @@ func testPromoteRolledBack(t *testing.T) {
 	}
 	hq.promote("r2", []string{"prod/web:1"}, same, "hq/lab")
 	hq.ends("r2", catalog.RolloutSucceeded)
-	waitFor(t, "where and why advise to push a fixed image", func() error {
+	eventually(t, "where and why advise to push a fixed image", func() error {
 		where, err := hq.whereIs("prod/web:1")
 		if text := whereText(where); err != nil || !strings.Contains(text, "push a fixed image") || strings.Contains(text, "promote prod/web:1") {
 			return fmt.Errorf("%s, %v", text, err)

@@ -20,7 +20,7 @@ func testVulnerableImageIsReplaced(t *testing.T) {
 	const ref = "team/app:1"
 	shows := func(digest, state string) {
 		t.Helper()
-		waitFor(t, "Harbor shows "+digest, func() error {
+		eventually(t, "Harbor shows "+digest, func() error {
 			if got := h.harbor.Tag("team/app", "1"); got != digest {
 				return fmt.Errorf("it shows %q", got)
 			}
@@ -61,7 +61,7 @@ func testManyRefusedImages(t *testing.T) {
 	time.Sleep(10 * time.Minute) // the pushes are no longer fresh
 	failed := func(want int) {
 		t.Helper()
-		waitFor(t, "the refused images are reported", func() error {
+		eventually(t, "the refused images are reported", func() error {
 			if counts, _ := a.refs.Counts(); counts[refs.Failed] != want {
 				return fmt.Errorf("the states are %v, want %d failed", counts, want)
 			}

@@ -32,7 +32,7 @@ func testWhereFindsPush(t *testing.T) {
 	m.cfg.Sweep.Interval = time.Hour
 	m.start().ready()
 	m.leaves("app/old:1")
-	waitFor(t, "the sweep is reported", func() error {
+	eventually(t, "the sweep is reported", func() error {
 		if len(m.overview.UnreadRegistries()) == 0 {
 			return errors.New("not yet")
 		}
@@ -75,7 +75,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
 	m.start().ready()
-	waitFor(t, "its site has reported", func() error {
+	eventually(t, "its site has reported", func() error {
 		if state := m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetState(); state != "synced" {
 			return errors.New(state)
 		}
@@ -182,7 +182,7 @@ func testImagesHeld(t *testing.T) {
 	}
 	at := hq.Node.Catalog().Position().GetRevision()
 	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{Revision: at + 1, Expect: at, Repository: "prod/web", Tag: "1"}}})
-	waitFor(t, "the image is gone", func() error {
+	eventually(t, "the image is gone", func() error {
 		if got := images(); len(got) > 0 {
 			return fmt.Errorf("%v", got)
 		}

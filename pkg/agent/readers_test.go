@@ -76,7 +76,7 @@ func TestReaders(t *testing.T) {
 		{Role: "viewer", Users: []string{"oidc:dan@example.com"}, Groups: []string{"hq/gd/**"}},
 		{Role: "viewer", Users: []string{"oidc:eve@example.com"}},
 	}}
-	waitFor(t, "roles apply", func() error { // refused until the new root knows the version of each member
+	eventually(t, "roles apply", func() error { // refused until the new root knows the version of each member
 		_, err := adminv1.NewAdminServiceClient(conn).SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: roles})
 		return err
 	})
@@ -164,14 +164,14 @@ func (s *secured) endedLogin(issuer *logintest.Issuer, as func(time.Duration, st
 	}
 	fred := as(2*time.Second, "fred@example.com")
 	issuer.Person(2*time.Second, "fred.new@example.com")
-	waitFor(s.t, "the login is renewed", func() error {
+	eventually(s.t, "the login is renewed", func() error {
 		if user(fred) != "oidc:fred.new@example.com" {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	issuer.Revoke()
-	waitFor(s.t, "the login ends", func() error {
+	eventually(s.t, "the login ends", func() error {
 		if user(fred) != "" {
 			return errors.New("not yet")
 		}

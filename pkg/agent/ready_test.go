@@ -41,7 +41,7 @@ func testPreflightAsksTheSites(t *testing.T) {
 	hq.push("app/web:1")
 	sz.state("app/web:1", "")
 	raw, rec := hq.desired.Record(at("app/web:1"))
-	waitFor(t, "all sites have reported to headquarters", func() error {
+	eventually(t, "all sites have reported to headquarters", func() error {
 		sites := hq.overview.Where(at("app/web:1"), raw).GetSites()
 		for _, s := range sites {
 			if s.GetState() != "delivered" {
@@ -136,7 +136,7 @@ func testReadyCertificateEnded(t *testing.T) {
 	if got := says(); time.Now().Before(src.NotAfter()) && got != "ok" {
 		t.Errorf("while it is good: %q", got)
 	}
-	waitFor(t, "it has ended", func() error {
+	eventually(t, "it has ended", func() error {
 		if got := says(); !strings.Contains(got, "this site's certificate ended at ") {
 			return errors.New(got)
 		}

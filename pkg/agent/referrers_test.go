@@ -25,7 +25,7 @@ func (l *live) refer(repo string, subject *catalogv1.Descriptor, layers ...layer
 // lists waits until a site lists referrers of a manifest.
 func (l *live) lists(repo, subject string, referrers ...string) {
 	l.t.Helper()
-	waitFor(l.t, l.Config.Group+" lists the referrers of "+subject, func() error {
+	eventually(l.t, l.Config.Group+" lists the referrers of "+subject, func() error {
 		list, err := l.Registry.Referrers(l.t.Context(), repo, subject)
 		if err != nil {
 			return err
@@ -62,7 +62,7 @@ func testBadReferrer(t *testing.T) {
 	gd.lists(repo, img.GetDigest(), good)
 	reported := func(digest string) {
 		t.Helper()
-		waitFor(t, "the signature that is left out is reported", func() error {
+		eventually(t, "the signature that is left out is reported", func() error {
 			p := hq.refs.Unpublished(at(repo + ":1"))
 			if !p.GetReferrers() || !strings.Contains(p.GetReason(), digest) || p.GetTrouble().GetCause() != "referrers-left-out" {
 				return fmt.Errorf("unpublished: %v", p)

@@ -77,7 +77,7 @@ func testRegistryAccess(t *testing.T) {
 		remote.WithAuth(&authn.Basic{Username: "alice", Password: "secret"})); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "hq/gd shows the image", func() error {
+	eventually(t, "hq/gd shows the image", func() error {
 		got, err := remote.Get(ref("hq/gd"), remote.WithTransport(client))
 		if want, _ := img.Digest(); err == nil && got.Digest != want {
 			return fmt.Errorf("it shows %s", got.Digest)
@@ -91,7 +91,7 @@ func testRegistryAccess(t *testing.T) {
 		t.Error("a push below headquarters is accepted")
 	}
 	for group, s := range sites {
-		waitFor(t, group+" has all rights", func() error { // on a busy machine, a check may time out
+		eventually(t, group+" has all rights", func() error { // on a busy machine, a check may time out
 			for _, c := range s.doctor.CheckRights(t.Context()) {
 				if c.State != diagnose.CheckOK {
 					return fmt.Errorf("%+v", c)

@@ -50,7 +50,7 @@ func (l *live) built(ref, version string, created time.Time) string {
 	if err := errors.Join(err, digestErr); err != nil {
 		l.t.Fatal(err)
 	}
-	waitFor(l.t, ref+" is published", func() error {
+	eventually(l.t, ref+" is published", func() error {
 		if rec, _ := l.Node.Catalog().Get(at(ref)); catalog.ShownBy(rec, l.Config.Group) != digest.String() {
 			return fmt.Errorf("the catalog has %v", rec)
 		}
@@ -221,7 +221,7 @@ func testReleaseOtherVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	id := first.GetRollout().GetId()
-	waitFor(t, "the group has the first version", func() error {
+	eventually(t, "the group has the first version", func() error {
 		if p := hq.Node.Catalog().Rollout(id).GetPhase(); p != catalog.RolloutAwaitingApproval {
 			return fmt.Errorf("the rollout is %s", p)
 		}
@@ -302,7 +302,7 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 // ends waits until a rollout has ended.
 func (r *releasing) ends(id, phase string) {
 	r.t.Helper()
-	waitFor(r.t, "the rollout is "+phase, func() error {
+	eventually(r.t, "the rollout is "+phase, func() error {
 		if x := r.Node.Catalog().Rollout(id); x.GetPhase() != phase {
 			return fmt.Errorf("%v", x)
 		}
@@ -398,7 +398,7 @@ func testWhyInNoWave(t *testing.T) {
 	tree["hq/gd"].state("prod/web:1", "held")
 	hq.promote("r1", []string{"prod/web:1"}, same, "hq")
 	hq.ends("r1", catalog.RolloutSucceeded)
-	waitFor(t, "the answer names the plan", func() error {
+	eventually(t, "the answer names the plan", func() error {
 		w := hq.why("prod/web:1", "s1")
 		if !strings.Contains(w.GetAnswer(), "its group is in no wave of rollout r1") || !strings.HasPrefix(w.GetMend(), "add the group to a wave") {
 			return fmt.Errorf("%v", w)
@@ -426,7 +426,7 @@ func testWhySkipped(t *testing.T) {
 		Id: "r1", Verb: catalog.SteerSkip, Group: "hq/gd", Reason: "stocktaking"}}})
 	says := func(fix string) {
 		t.Helper()
-		waitFor(t, "the answer says that the group was skipped, and: "+fix, func() error {
+		eventually(t, "the answer says that the group was skipped, and: "+fix, func() error {
 			w := hq.why("prod/web:1", "s1")
 			if !strings.Contains(w.GetAnswer(), "rollout r1 left out its group: stocktaking") || w.GetMend() != fix {
 				return fmt.Errorf("%v", w)
@@ -453,7 +453,7 @@ func testWhyBehindAHotfix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
 	hq.stage("prod/**")
-	waitFor(t, "headquarters has feature level 3", func() error {
+	eventually(t, "headquarters has feature level 3", func() error {
 		if level := hq.Node.Catalog().Level(); level < 3 {
 			return fmt.Errorf("it has %d", level)
 		}
@@ -473,7 +473,7 @@ func testWhyBehindAHotfix(t *testing.T) {
 			Others: catalog.OthersFinish}}})
 	}
 	hq.steer("release", catalog.SteerApprove)
-	waitFor(t, "the answer names the hotfix", func() error {
+	eventually(t, "the answer names the hotfix", func() error {
 		w := hq.why("prod/web:1", "s1")
 		if !strings.Contains(w.GetAnswer(), "it waits for rollout hotfix, which took over a part of rollout release, and is awaiting-approval") ||
 			!strings.Contains(w.GetMend(), "rollout show hotfix") {

@@ -61,9 +61,9 @@ func testRestartRegistryLostImages(t *testing.T) {
 			return nil
 		}
 	}
-	waitFor(t, "the sweep is waited for", state("syncing"))
+	eventually(t, "the sweep is waited for", state("syncing"))
 	close(answer)
-	waitFor(t, "the image is back", state("synced"))
+	eventually(t, "the image is back", state("synced"))
 }
 
 // TestRestart_BeforeReplay: an agent that has not replayed its log answers nothing from its empty catalog.

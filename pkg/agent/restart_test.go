@@ -26,24 +26,24 @@ type largeSite struct {
 	*Agent
 	*counting
 	t       *testing.T
-	config  string
+	site    *site
 	stop    func()
 	content atomic.Pointer[http.Handler]
 }
 
 func newLargeSite(t *testing.T, group string, parent *largeSite) *largeSite {
-	s, raft, parents := &largeSite{t: t}, freeAddr(t), ""
+	s := &largeSite{t: t}
 	s.wipe()
 	s.counting = newCounting(t, serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		(*s.content.Load()).ServeHTTP(w, r)
 	})))
-	site, more := "hq-a", "publish: {existing: publish}\n"
+	sp := spec{name: "hq-a", group: group, extra: "publish: {existing: publish}\n"}
 	if parent != nil {
-		site, more, parents = "city", "", fmt.Sprintf("%q", parent.Config.Fabric.Listen)
+		sp = spec{name: "city", group: group, parents: []string{parent.Config.Fabric.Listen}}
 	}
-	s.config = fmt.Sprintf("site: %s\ngroup: %s\ndataDir: %s\nraft: {listen: %q, members: {%[1]s: %[4]q}}\n"+
-		"fabric: {listen: %q, socket: %s, parents: [%s]}\nhttp: {listen: %q}\nregistry: {type: oci, url: %q}\n%s",
-		site, group, t.TempDir(), raft, freeAddr(t), socket(t), parents, freeAddr(t), s.url, more)
+	sp.extra += fmt.Sprintf("registry: {type: oci, url: %q}\n", s.url)
+	sp.prepare = func(a *Agent) { a.desired.Few, a.Queue.Backlog = fewTags, smallBacklog }
+	s.site = layAtHome(t, sp)
 	return s
 }
 
@@ -54,9 +54,8 @@ func (s *largeSite) wipe() {
 
 func (s *largeSite) start() {
 	s.reset()
-	s.Agent = newAgent(s.t, parseConfig(s.t, s.config))
-	s.desired.Few, s.Queue.Backlog = fewTags, smallBacklog
-	s.stop = run(s.t, s.Agent)
+	s.site.start()
+	s.Agent, s.stop = s.site.agent, s.site.stop
 }
 
 // synced waits until the site is ready and says that it is synced with some records. It returns the most refs that were
@@ -231,9 +230,8 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 		registry.ServeHTTP(w, r)
 	}))
 	city.content.Store(&slow)
-	city.Agent = newAgent(t, parseConfig(t, city.config))
-	city.Queue.Backlog = tagsPer
-	run(t, city.Agent)
+	city.site.prepare = func(a *Agent) { a.Queue.Backlog = tagsPer }
+	city.start()
 	until(t, "the urgent image is there", func() bool {
 		shown, _ := city.registry.Observe(t.Context(), fix)
 		return shown == fixed

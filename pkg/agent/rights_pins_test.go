@@ -27,7 +27,7 @@ func testPinsWithinRoles(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	shared, secret := registrytest.NewImage(1, []byte("shared")).Manifest, registrytest.NewImage(2, []byte("secret")).Manifest
 	for repo, m := range map[string]registry.Manifest{"prod/web": shared, "dev/web": shared, "secret/db": secret} {
-		waitFor(t, repo+" is published", func() error {
+		eventually(t, repo+" is published", func() error {
 			_, err := f.hq.admin.Publisher.ProposePublish(t.Context(), &catalogv1.Publish{Repository: repo, Tag: "1",
 				Target: &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))}}, "test")
 			return err

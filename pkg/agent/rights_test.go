@@ -50,7 +50,7 @@ func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enr
 	f.t.Helper()
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
-	waitFor(f.t, "a token for "+site, func() (err error) {
+	eventually(f.t, "a token for "+site, func() (err error) {
 		r, err = c.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{Group: group, Site: site, Key: token.Key()})
 		return err
 	})
@@ -61,7 +61,7 @@ func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enr
 
 func setRoles(t *testing.T, s *admin.Server, bindings ...*catalogv1.AccessBinding) {
 	t.Helper()
-	waitFor(t, "the roles apply", func() error {
+	eventually(t, "the roles apply", func() error {
 		_, err := s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: bindings}})
 		return err
 	})
@@ -77,7 +77,7 @@ func TestRevoke_GrantsOnly(t *testing.T) { inWorld(t, testRevokeGrantsOnly) }
 func testRevokeGrantsOnly(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	alice, guest := f.user("alice", f.hq), f.user("guest", f.hq)
-	waitFor(t, "the grants apply", func() error {
+	eventually(t, "the grants apply", func() error {
 		_, err := alice.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{
 			Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd"}, Repositories: []string{"app/**"}}}}})
 		return err
@@ -122,7 +122,7 @@ func testTokensEndWithTheRightsOfTheirCreator(t *testing.T) {
 	f.revoke(&adminv1.RevokeRequest{User: "alice"})
 	refused(stolen)
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**"))
-	waitFor(t, "the tokens are deleted", func() error {
+	eventually(t, "the tokens are deleted", func() error {
 		if left := f.hq.Node.Catalog().Tokens(); len(left) != 1 {
 			return fmt.Errorf("left: %v", left)
 		}
@@ -184,7 +184,7 @@ func TestPromote_HeadquartersAlone(t *testing.T) { inWorld(t, testPromoteHeadqua
 func testPromoteHeadquartersAlone(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	s := &admin.Server{Parts: hq.admin, Local: true}
-	waitFor(t, "the policy applies", func() error {
+	eventually(t, "the policy applies", func() error {
 		_, err := s.SetPolicies(t.Context(), &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{{Name: "releases",
 			Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, Approval: catalog.ApprovalRequired}}})
 		return err

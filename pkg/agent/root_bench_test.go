@@ -85,7 +85,7 @@ func attachProvinces(b *testing.B, ctx context.Context, hq *live) (out []*provin
 		p.report(b, u)
 		out = append(out, p)
 	}
-	waitFor(b, "all groups have reported to headquarters", func() error {
+	eventually(b, "all groups have reported to headquarters", func() error {
 		if n := len(hq.overview.Tree("").GetGroups()); n != 1+benchProvinces+benchCities {
 			return fmt.Errorf("%d groups", n)
 		}

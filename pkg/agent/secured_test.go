@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -30,28 +32,22 @@ func runSecuredAs(t *testing.T, id identity.ID, change ...func(*config.Config)) 
 	if err := identity.InitCA(s.ca, "example.com"); err != nil {
 		t.Fatal(err)
 	}
-	dir, raft := t.TempDir(), freeAddr(t)
 	files := s.issue(id)
-	parents := ""
+	pair := fmt.Sprintf("cert: %s, key: %s", files.Cert, files.Key)
+	sp := spec{name: id.Site, group: id.Group, extra: witness + "tls: {" + pair + ", ca: " + files.CA + ", trustDomain: example.com}\n"}
 	if id.Group != "hq" {
-		parents = fmt.Sprintf(", parents: [%q]", freeAddr(t))
+		sp.parents = []string{freeAddr(t)}
 	}
-	cfg := parseConfig(t, fmt.Sprintf(`
-site: %[9]s
-group: %[10]s
-dataDir: %[1]s/data
-raft: {listen: %[2]q, members: {%[9]s: %[2]q}}
-fabric: {listen: %[3]q, socket: %[1]s/s%[4]s}
-http: {listen: %[5]q, tls: {cert: %[6]s, key: %[7]s}}
-tls: {cert: %[6]s, key: %[7]s, ca: %[8]s, trustDomain: example.com}
-registry: {type: none}
-`, dir, raft, freeAddr(t), parents, freeAddr(t), files.Cert, files.Key, files.CA, id.Site, id.Group))
-	for _, f := range change {
-		f(cfg)
+	sp.edit = func(c *config.Config, _ *env.Env) {
+		for _, f := range change {
+			f(c)
+		}
 	}
-	s.Agent = newAgent(t, cfg)
-	run(t, s.Agent)
-	waitFor(t, "it leads its group", func() error {
+	site := layAtHome(t, sp)
+	site.settings = strings.Replace(site.settings, "http: {", "http: {tls: {"+pair+"}, ", 1)
+	site.start()
+	s.Agent = site.agent
+	eventually(t, "it leads its group", func() error {
 		if !s.Node.IsRoot() {
 			return errors.New("not yet")
 		}

@@ -23,7 +23,7 @@ func testSeedRights(t *testing.T) {
 	alice, ctx := f.alice(f.second), t.Context()
 	for _, f.image = range []string{"app/web:1", "team/api:1"} {
 		f.push(f.second)
-		waitFor(t, "the publish", func() error { return drained(alice.Publish(ctx, &adminv1.PublishRequest{Ref: f.image})) })
+		eventually(t, "the publish", func() error { return drained(alice.Publish(ctx, &adminv1.PublishRequest{Ref: f.image})) })
 	}
 	if _, err := alice.SetAccess(ctx, &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
 		{Role: "admin", Users: []string{"alice"}}, {Role: "publisher", Users: []string{"bob"}, Repositories: []string{"team/**"}},

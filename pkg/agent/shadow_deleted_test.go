@@ -70,7 +70,7 @@ func TestNewestPushIsGone(t *testing.T) {
 			if tt.notifiedLate {
 				m.notice(t.Context(), registry.Event{Action: registry.ActionDelete, Repository: "app/oops", Digest: digest})
 			}
-			waitFor(t, "the deletion is listed or not", func() error {
+			eventually(t, "the deletion is listed or not", func() error {
 				rec, _ := m.desired.Record(at("app/oops:leak"))
 				listed := m.Node.Catalog().Deletion(at("app/oops:leak"), m.cfg.Site) != nil || catalog.Tombstone(rec)
 				if listed != tt.isDeletion {

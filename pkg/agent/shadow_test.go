@@ -67,7 +67,7 @@ func testShadow(t *testing.T) {
 	hq, gd := sites["hq"], sites["hq/gd"]
 
 	for _, s := range sites {
-		waitFor(t, "the group can store takeovers", func() error {
+		eventually(t, "the group can store takeovers", func() error {
 			if level := s.Node.Catalog().Level(); level < catalog.AccessLevel {
 				return fmt.Errorf("level %d", level)
 			}
@@ -76,7 +76,7 @@ func testShadow(t *testing.T) {
 	}
 	delivered := func(ref, digest string) {
 		t.Helper()
-		waitFor(t, ref+" is at both", func() error {
+		eventually(t, ref+" is at both", func() error {
 			rec, _ := gd.Node.Catalog().Get(at(ref))
 			if p := gd.refs.Pending(at(ref)); rec.GetTarget().GetDigest() != digest || p != nil || b.Tag(at(ref).Repository, at(ref).Tag) != digest {
 				return fmt.Errorf("the catalog has %v, and the site reports %v", rec, p)
@@ -96,7 +96,7 @@ func testShadow(t *testing.T) {
 		t.Errorf("fanout sent %q", writes)
 	}
 
-	waitFor(t, "a promotion says which site gets no tags", func() error { // once headquarters has reported its push
+	eventually(t, "a promotion says which site gets no tags", func() error { // once headquarters has reported its push
 		if got := hq.preflight("base/os:1"); got != "s1: it gets no tags; this changes no registry: all its sites are in shadow mode" {
 			return errors.New(got)
 		}
@@ -112,7 +112,7 @@ func testShadow(t *testing.T) {
 		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, "the site knows", func() error {
+		eventually(t, "the site knows", func() error {
 			if got := gd.desired.Shadow().GetTakenOver(); slices.Contains(got, "to-gd") == undo {
 				return fmt.Errorf("it has %q", got)
 			}
@@ -155,14 +155,14 @@ func testShadowOtherNames(t *testing.T) {
 	hq, sz := sites["hq"], sites["hq/gd/sz"]
 	shows := func(tag, digest string) {
 		t.Helper()
-		waitFor(t, tag+" is in the city", func() error {
+		eventually(t, tag+" is in the city", func() error {
 			if p := sz.refs.Pending(at("app/web:" + tag)); p != nil || b.Tag("hq/web", tag) != digest || c.Tag("city/web", tag) != digest {
 				return fmt.Errorf("the province has %q, the city %q, and reports %v", b.Tag("hq/web", tag), c.Tag("city/web", tag), p)
 			}
 			return nil
 		})
 	}
-	waitFor(t, "the group can store takeovers", func() error {
+	eventually(t, "the group can store takeovers", func() error {
 		if level := sz.Node.Catalog().Level(); level < catalog.AccessLevel {
 			return fmt.Errorf("level %d", level)
 		}
@@ -202,13 +202,13 @@ func testShadowEnds(t *testing.T) {
 			return nil
 		}
 	}
-	waitFor(t, "the second push is published", target("app/web:1", two))
+	eventually(t, "the second push is published", target("app/web:1", two))
 
 	c.put(t, "app/web", "1", note("one"))
 	direct := &live{t: t, reg: strings.TrimPrefix(c.direct, "http://")}
 	direct.request("DELETE", "/v2/app/api/manifests/"+gone, "", nil) // a backup lacks the manifest, too
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
-		waitFor(t, ref+" is reported", func() error {
+		eventually(t, ref+" is reported", func() error {
 			if p := m.refs.Pending(at(ref)); p.GetState() != "accepted" {
 				return fmt.Errorf("%v", p)
 			}
@@ -219,7 +219,7 @@ func testShadowEnds(t *testing.T) {
 	m.cfg.Mode = ""
 	m.start()
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
-		waitFor(t, ref+" is as in the catalog", func() error {
+		eventually(t, ref+" is as in the catalog", func() error {
 			if shown, err := m.registry.Observe(context.Background(), at(ref)); err != nil || shown != digest {
 				return errors.Join(fmt.Errorf("the registry shows %s", shown), err)
 			}

@@ -41,7 +41,7 @@ func testWhereAsksTheSites(t *testing.T) {
 	gd.shows("app/web:2", second)
 	says := func(state, digest string) {
 		t.Helper()
-		waitFor(t, "where says "+state, func() error {
+		eventually(t, "where says "+state, func() error {
 			w, err := hq.whereIs("app/web:1")
 			if err != nil {
 				return err

@@ -28,6 +28,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -48,15 +49,20 @@ const (
 // spec describes a site. Its registry is embedded, unless extra, own or fake say otherwise.
 type spec struct {
 	name, group string
-	extra       string // more configuration
-	keys        string // more keys of the embedded registry, each after a comma
-	own         bool   // its registry runs beside the agent, and sends notifications
-	fake        bool   // its registry takes faults, has a login, and sends no notifications
-	harbor      bool   // with fake: the registry is a Harbor
-	webhooks    bool   // with harbor: it sends webhooks
-	atHome      bool   // it has no host of its own
+	extra       string   // more configuration
+	keys        string   // more keys of the embedded registry, each after a comma
+	own         bool     // its registry runs beside the agent, and sends notifications
+	fake        bool     // its registry takes faults, has a login, and sends no notifications
+	harbor      bool     // with fake: the registry is a Harbor
+	webhooks    bool     // with harbor: it sends webhooks
+	cloudEvents bool     // with webhooks: they are CloudEvents
+	atHome      bool     // it has no host of its own
+	parents     []string // addresses, besides those of the sites that are laid with it
 	timeouts    tree.Timeouts
-	prepare     func(*Agent) // is called before each run; it may be nil
+
+	// These are called before each run. They may be nil.
+	edit    func(*config.Config, *env.Env)
+	prepare func(*Agent)
 }
 
 type site struct {
@@ -142,6 +148,13 @@ func lay(t testing.TB, specs ...spec) map[string]*site {
 	return sites
 }
 
+// layAtHome prepares a single site on the home host.
+func layAtHome(t testing.TB, sp spec) *site {
+	t.Helper()
+	sp.atHome = true
+	return lay(t, sp)[sp.name]
+}
+
 func (s *site) ready() {
 	s.t.Helper()
 	eventually(s.t, s.name+" is ready", func() error { _, err := s.get("/readyz?verbose"); return err })
@@ -163,6 +176,9 @@ func (s *site) configure(members, parents []*site) {
 	var raft, above []string
 	for _, m := range members {
 		raft = append(raft, fmt.Sprintf("%s: %q", m.name, m.addr(7400)))
+	}
+	for _, addr := range s.parents {
+		above = append(above, strconv.Quote(addr))
 	}
 	for _, p := range parents {
 		above = append(above, strconv.Quote(p.addr(7401)))
@@ -187,6 +203,7 @@ func (s *site) configure(members, parents []*site) {
 		fake := harbortest.Config{Knobs: knobs}
 		if s.webhooks {
 			fake.HookURL = "http://" + s.addr(7402) + "/hooks/harbor"
+			fake.HookAuth, fake.CloudEvents = "hush", s.cloudEvents
 		}
 		s.faulty = s.host.Registry(fake)
 		client.URL, client.Username = s.faulty.URL, s.faulty.Username()
@@ -249,7 +266,11 @@ func (s *site) start() {
 		if !s.atHome { // nothing reads the others, and a benchmark would measure them
 			opts.Logger = slog.New(slog.NewJSONHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		}
-		if s.agent, err = New(parseConfig(s.t, s.settings), opts); err == nil && s.prepare != nil {
+		cfg := parseConfig(s.t, s.settings)
+		if s.edit != nil {
+			s.edit(cfg, e)
+		}
+		if s.agent, err = New(cfg, opts); err == nil && s.prepare != nil {
 			s.prepare(s.agent)
 		}
 		return s.agent, err
@@ -278,16 +299,6 @@ func (s *site) startRegistry(notifies bool) {
 
 // linkTo returns the link whose direction Forward leads to another site.
 func (s *site) linkTo(other *site) *world.Link { return s.world.Link(s.name, other.name) }
-
-func eventually(t testing.TB, what string, check func() error) {
-	t.Helper()
-	world.Eventually(t, 2*time.Minute, func() error {
-		if err := check(); err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		return nil
-	})
-}
 
 // says returns an error unless a text contains all words.
 func says(text string, words ...string) error {
@@ -331,18 +342,24 @@ func (s *site) shows(ref, digest string) {
 	s.intact(repo, digest)
 }
 
-// intact reads an image, and compares its manifest and its blobs with their digests.
+// intact reads an image or an index, and compares its manifest and its blobs with their digests.
 func (s *site) intact(repo, digest string) {
 	s.t.Helper()
 	m, err := s.registry.Manifest(s.t.Context(), repo, digest)
 	must(s.t, err)
 	var parts struct {
-		Config struct{ Digest string }
-		Layers []struct{ Digest string }
+		Config            struct{ Digest string }
+		Layers, Manifests []struct{ Digest string }
 	}
 	must(s.t, json.Unmarshal(m.Content, &parts))
 	if got := registry.DigestOf(m.Content); got != digest {
 		s.t.Errorf("%s has %s as manifest %s", s.name, got, digest)
+	}
+	for _, child := range parts.Manifests {
+		s.intact(repo, child.Digest)
+	}
+	if parts.Config.Digest == "" {
+		return
 	}
 	for _, b := range append(parts.Layers, parts.Config) {
 		body, err := s.registry.OpenBlob(s.t.Context(), repo, b.Digest, 0, -1)
@@ -362,6 +379,23 @@ func (s *site) gone(ref string) error {
 		return fmt.Errorf("%s shows %q under %s (error %v)", s.name, d.GetDigest(), ref, err)
 	}
 	return nil
+}
+
+// loses waits until the site's registry no longer has some refs.
+func (s *site) loses(refs ...string) {
+	s.t.Helper()
+	for _, ref := range refs {
+		eventually(s.t, ref+" goes", func() error { return s.gone(ref) })
+	}
+}
+
+// reports waits until the site's events contain all words.
+func (s *site) reports(words ...string) {
+	s.t.Helper()
+	eventually(s.t, "an event at "+s.name, func() error {
+		events, err := s.get("/api/v1/events")
+		return errors.Join(err, says(events, words...))
+	})
 }
 
 // get reads a page of the agent.

@@ -89,7 +89,7 @@ func testWrongSizeIsNotPublished(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	known, fresh := bytes.Repeat([]byte("known "), 100), bytes.Repeat([]byte("fresh "), 200)
 	good := hq.putArtifact("app/a", "good", nil, right(known))
-	waitFor(t, "the good one is published", func() error {
+	eventually(t, "the good one is published", func() error {
 		if _, rec := hq.desired.Record(at("app/a:good")); rec.GetTarget().GetDigest() != good.GetDigest() {
 			return fmt.Errorf("the record is %v", rec)
 		}

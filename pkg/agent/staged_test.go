@@ -52,7 +52,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 	}
 	hq.shows("prod/web:1", one)
-	waitFor(t, "headquarters reports all sites", func() error {
+	eventually(t, "headquarters reports all sites", func() error {
 		raw, _ := hq.desired.Record(at("prod/web:1"))
 		sites := hq.overview.Where(at("prod/web:1"), raw).GetSites()
 		for _, s := range sites {
@@ -81,7 +81,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 	if err := gd.Registry.DeleteTag(context.Background(), "else/where", "1"); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "garbage is collected", func() error {
+	eventually(t, "garbage is collected", func() error {
 		if _, err := os.Stat(blob); !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%s is there: %v", other, err)
 		}
@@ -143,7 +143,7 @@ func testStagedWaitsQuietly(t *testing.T) {
 	refs := []string{"dev/a:1", "dev/b:1"}
 	digest := hq.push(refs[0])
 	hq.push(refs[1])
-	waitFor(t, "both are published", func() error {
+	eventually(t, "both are published", func() error {
 		for _, ref := range refs {
 			if _, ok := hq.Node.Catalog().Get(at(ref)); !ok {
 				return errors.New(ref + " is not")
@@ -153,7 +153,7 @@ func testStagedWaitsQuietly(t *testing.T) {
 	})
 	hq.promote("r1", refs, func(ref string) string { return strings.Replace(ref, "dev", "prod", 1) }, "hq")
 	hq.observe("r1", "hq", catalog.ObservedStaged)
-	waitFor(t, "the other tag fails several times", func() error {
+	eventually(t, "the other tag fails several times", func() error {
 		hq.retryFailed(hq, "prod/b:1")
 		if n := hq.refs.Pending(at("prod/b:1")).GetAttempts(); n < 5 {
 			return fmt.Errorf("%d times", n)
@@ -214,7 +214,7 @@ func TestRollback_AtTheSiteThatPushed(t *testing.T) { inWorld(t, testRollbackAtT
 func testRollbackAtTheSiteThatPushed(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	one, two := hq.push("app/web:1"), hq.push("app/web:2")
-	waitFor(t, "both are published", func() error {
+	eventually(t, "both are published", func() error {
 		for _, ref := range []string{"app/web:1", "app/web:2"} {
 			if _, rec := hq.desired.Record(at(ref)); rec == nil {
 				return fmt.Errorf("%s is not", ref)
@@ -250,7 +250,7 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 		return r.Method == http.MethodPut && r.URL.Path == "/v2/prod/web/manifests/1"
 	})
 	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd")
-	waitFor(t, "the group has failed", func() error {
+	eventually(t, "the group has failed", func() error {
 		gd.retryFailed(hq, "prod/web:1")
 		if g := hq.Node.Catalog().Rollout("r1").GetGroups()[0]; g.GetPhase() != catalog.GroupFailed {
 			return fmt.Errorf("it is %s: %s", g.GetPhase(), g.GetReason())
@@ -260,7 +260,7 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 	gdReg.mu.Lock()
 	gdReg.again = "3600"
 	gdReg.mu.Unlock()
-	waitFor(t, "the site waits for an hour", func() error {
+	eventually(t, "the site waits for an hour", func() error {
 		gd.Queue.Hurry()
 		all, _ := gd.refs.AllPending()
 		if p := all["prod/web:1"]; p.GetNextAttempt() == nil || time.Until(p.GetNextAttempt().AsTime()) < 30*time.Minute {
@@ -290,7 +290,7 @@ func testPushUnderRollout(t *testing.T) {
 	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd")
 	two := hq.push("prod/web:1")
 	hq.state("prod/web:1", "held", "under rollout r1")
-	waitFor(t, "the push is reported as one", func() error {
+	eventually(t, "the push is reported as one", func() error {
 		all, _ := hq.refs.AllPending()
 		if p := all["prod/web:1"]; !p.GetPushed() {
 			return fmt.Errorf("it is reported as %v", p)
@@ -299,7 +299,7 @@ func testPushUnderRollout(t *testing.T) {
 	})
 	gdReg.refuses(nil)
 	hq.steer("r1", "abort")
-	waitFor(t, "the push is published", func() error {
+	eventually(t, "the push is published", func() error {
 		if _, rec := hq.desired.Record(at("prod/web:1")); rec.GetTarget().GetDigest() != two {
 			return fmt.Errorf("the record shows %s, want %s", rec.GetTarget().GetDigest(), two)
 		}

@@ -55,7 +55,7 @@ func testLongDigests(t *testing.T) {
 		"artifactType": "text/signature", "subject": subject, "layers": []any{},
 		"config": map[string]any{"mediaType": "text/plain", "digest": registry.DigestOf([]byte("signature")), "size": len("signature")},
 	})
-	waitFor(t, "the city lists the signature", func() error {
+	eventually(t, "the city lists the signature", func() error {
 		list, err := sz.Registry.Referrers(t.Context(), "app/a", subject["digest"].(string))
 		if err != nil || len(list) != 1 || list[0].GetDigest() != signature {
 			return fmt.Errorf("%v, %v", list, err)

@@ -137,14 +137,14 @@ func startHeadquarters(t testing.TB, c *counting) *Agent {
 // startSweeping starts an agent of headquarters for a registry. existing is publish.existing.
 func startSweeping(t testing.TB, registry, existing string) *Agent {
 	t.Helper()
-	raft := freeAddr(t)
-	text := fmt.Sprintf("site: hq-a\ngroup: hq\ndataDir: %s\nraft: {listen: %q, members: {hq-a: %q}}\nfabric: {listen: %q, socket: %s}\nhttp: {listen: %q}\nregistry: %s\n"+
-		"publish: {existing: %s}\nsweep: {interval: 24h}\n", t.TempDir(), raft, raft, freeAddr(t), socket(t), freeAddr(t), registry, existing)
-	a := newAgent(t, parseConfig(t, text))
-	a.sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps
-	a.sweeper.Changes.RereadEvery = math.MaxUint32 // and another one what is read once a day
-	run(t, a)
-	return a
+	s := layAtHome(t, spec{name: "hq-a", group: "hq",
+		extra: fmt.Sprintf("registry: %s\npublish: {existing: %s}\nsweep: {interval: 24h}\n", registry, existing)})
+	s.prepare = func(a *Agent) {
+		a.sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps
+		a.sweeper.Changes.RereadEvery = math.MaxUint32 // and another one what is read once a day
+	}
+	s.start()
+	return s.agent
 }
 
 func storedStates(t testing.TB, a *Agent) map[string]store.RefState {

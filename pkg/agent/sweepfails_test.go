@@ -44,7 +44,7 @@ func testSweepFailsBeforeItBegins(t *testing.T) {
 	defer stop()
 	running.Go(func() { sweep.New(deps).Run(ctx) })
 	for _, want := range []error{errUnreadable, nil} {
-		waitFor(t, fmt.Sprint("a sweep ends with ", want), func() error {
+		eventually(t, fmt.Sprint("a sweep ends with ", want), func() error {
 			if s := deps.Checks.State(); !errors.Is(s.SweepErr, want) || s.Swept() != (want == nil) {
 				return fmt.Errorf("the state is %+v", s)
 			}

@@ -177,7 +177,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 	}
 	gd.state("team/app0:v7", "accepted", "would deliver "+lost)
 	for _, at := range []string{gd.Config.Site, "gd"} {
-		waitFor(t, "headquarters knows what is missing at "+at, func() error {
+		eventually(t, "headquarters knows what is missing at "+at, func() error {
 			req := &adminv1.WhyRequest{Ref: "team/app0", Site: at}
 			if err := hq.overview.Understand(req); err != nil || req.GetRef() != "team/app0:v7" || req.GetSite() != gd.Config.Site {
 				return fmt.Errorf("it takes the question for %v, %w", req, err)
@@ -220,14 +220,14 @@ func TestSweepInShadowMode_Differences(t *testing.T) {
 				return n == images
 			})
 			known := time.Now()
-			waitFor(t, "a sweep costs few requests", func() error {
+			eventually(t, "a sweep costs few requests", func() error {
 				if s := gd.Checks.State(); s.Compared.Before(known) || s.Sweep.Requests > few {
 					return fmt.Errorf("%d requests in a sweep that began %s", s.Sweep.Requests, s.Compared.Sub(known))
 				}
 				return nil
 			})
 			harbors["hq/gd"].SetTag("team/app", "v2", putImage(harbors["hq/gd"], "team/app", "v1", 1))
-			waitFor(t, "both tags are judged again", func() error {
+			eventually(t, "both tags are judged again", func() error {
 				one, two := gd.refs.Pending(at("team/app:v1")), gd.refs.Pending(at("team/app:v2"))
 				if one != nil || two.GetDigest() != harbors["hq"].Tag("team/app", "v1") {
 					return fmt.Errorf("%v, %v", one, two)

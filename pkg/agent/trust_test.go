@@ -53,7 +53,7 @@ func testSignedRecords(t *testing.T) {
 	digest := tree["hq"].push("team/app:1")
 	tree["hq/gd"].shows("team/app:1", digest)
 	sz := tree["hq/gd/sz"]
-	waitFor(t, "the city says why it waits", func() error {
+	eventually(t, "the city says why it waits", func() error {
 		all, _ := sz.refs.AllPending()
 		if c := all["team/app:1"].GetTrouble().GetCause(); c != "record-unsigned" {
 			return fmt.Errorf("it says %v", all)

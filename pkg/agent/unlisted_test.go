@@ -18,7 +18,7 @@ func testUnlisted(t *testing.T) {
 	h.SetProject("app", harbortest.Project{})
 	m.cfg.Registry.Username, m.cfg.Registry.PasswordFile = "", ""
 	m.start()
-	waitFor(t, "a sweep fails", func() error {
+	eventually(t, "a sweep fails", func() error {
 		if m.sweepErr() == nil {
 			return errors.New("not yet")
 		}

@@ -90,13 +90,13 @@ func testUnpublished(t *testing.T) {
 	old := hq.push("app/web:1")
 	gd.shows("app/web:1", old)
 	pushed := hq.pushBroken("app/web:1")
-	waitFor(t, "headquarters knows that the old one is delivered", func() error {
+	eventually(t, "headquarters knows that the old one is delivered", func() error {
 		if w, err := hq.whereIs("app/web:1"); err != nil || !slices.ContainsFunc(w.GetSites(), func(s *adminv1.SiteRef) bool { return s.GetSite() == "s1" && s.GetState() == "delivered" }) {
 			return fmt.Errorf("%v, %v", w, err)
 		}
 		return nil
 	})
-	waitFor(t, "tree reports it", func() error {
+	eventually(t, "tree reports it", func() error {
 		g := hq.overview.Tree("").GetGroups()[0]
 		m := g.GetMembers()[0]
 		for _, s := range []string{m.GetReason(), g.GetReason()} {
@@ -135,7 +135,7 @@ func testUnpublished(t *testing.T) {
 	}
 	for site, name := range map[string]string{"s1": "not-published", "s0": "not-published-there"} {
 		var said string
-		waitFor(t, "why reports the next attempt", func() error { // it does not while an attempt is running
+		eventually(t, "why reports the next attempt", func() error { // it does not while an attempt is running
 			if said = agenttest.WhyText(hq.why("app/web:1", site)); !strings.Contains(said, "again soon") {
 				return errors.New(said)
 			}
@@ -151,7 +151,7 @@ func testUnpublished(t *testing.T) {
 	}
 
 	hq.pushBroken("app/new:1")
-	waitFor(t, "groups below headquarters report it, too", func() error {
+	eventually(t, "groups below headquarters report it, too", func() error {
 		w, err := gd.whereIs("app/web:1")
 		if text := whereText(w); err != nil || !strings.Contains(text, "1 of 1 site delivered") ||
 			!strings.Contains(text, "Not published: s0 shows "+digests.Short(pushed)) ||
@@ -173,7 +173,7 @@ func testUnpublished(t *testing.T) {
 	fixed := hq.push("app/web:1")
 	gd.shows("app/web:1", fixed)
 	hq.push("app/new:1")
-	waitFor(t, "headquarters has recovered", func() error {
+	eventually(t, "headquarters has recovered", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if m := hq.overview.Tree("").GetGroups()[0].GetMembers()[0]; err != nil ||
 			m.GetState() != "synced" || len(w.GetUnpublished()) > 0 ||
@@ -196,7 +196,7 @@ func testUnpublishedNew(t *testing.T) {
 	pushed := hq.pushBroken("app/new:1")
 	says := func(what string, ask func() error, words ...string) {
 		t.Helper()
-		waitFor(t, what, func() error {
+		eventually(t, what, func() error {
 			err := ask()
 			for _, w := range words {
 				if !strings.Contains(status.Convert(err).Message(), w) {
@@ -208,7 +208,7 @@ func testUnpublishedNew(t *testing.T) {
 	}
 	where := func() error { _, err := hq.whereIs("app/new:1"); return err }
 	says("where", where, "app/new:1 is not in the catalog: s0 shows "+digests.Short(pushed), "is not published", "next attempt at", "what to do")
-	waitFor(t, "it is listed at its site", func() error {
+	eventually(t, "it is listed at its site", func() error {
 		if p := hq.admin.PendingAt("s0"); len(p.GetRefs()) != 1 ||
 			p.GetRefs()[0].GetAt().GetState() != refs.Unpublished ||
 			p.GetRefs()[0].GetAt().GetDigest() != pushed {
@@ -225,7 +225,7 @@ func testUnpublishedNew(t *testing.T) {
 	}
 	hq.Queue.Hurry()
 	says("it is gone", where, "app/new:1 is not in the catalog; ")
-	waitFor(t, "the site is synced", func() error {
+	eventually(t, "the site is synced", func() error {
 		if m := hq.overview.Tree("").GetGroups()[0].GetMembers()[0]; m.GetState() != "synced" {
 			return fmt.Errorf("%v", m)
 		}
@@ -243,7 +243,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	web := hq.push("app/web:1")
 	hq.push("app/other:1")
-	waitFor(t, "both are published", func() error {
+	eventually(t, "both are published", func() error {
 		for _, ref := range []string{"app/web:1", "app/other:1"} {
 			if _, err := hq.whereIs(ref); err != nil {
 				return err
@@ -256,7 +256,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	// A failed attempt to publish its referrers must not hide that.
 	hq.refs.BeginPublish(at("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
 	hq.Queue.Add(work.Key{Repository: "app/other", Tag: "1"})
-	waitFor(t, "where reports the repository as unknown", func() error {
+	eventually(t, "where reports the repository as unknown", func() error {
 		w, err := hq.whereIs("app/other:1")
 		if err != nil || w.GetSites()[0].GetState() != "unknown" || !strings.Contains(whereText(w), "Newer pushes are not known: s0 can't read it since") {
 			return fmt.Errorf("%v, %v", w, err)
@@ -272,7 +272,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	}
 	g.refuses(nil)
 	hq.Queue.Hurry()
-	waitFor(t, "the repository is known again", func() error {
+	eventually(t, "the repository is known again", func() error {
 		if w, err := hq.whereIs("app/other:1"); err != nil || w.GetSites()[0].GetState() != "delivered" ||
 			len(w.GetUnpublished()) > 0 {
 			return fmt.Errorf("%v, %v", w, err)
@@ -289,7 +289,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	digest := "sha256:" + strings.Repeat("a", 64)
 	hq.refs.NotePush(at("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
 	hq.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
-	waitFor(t, "where names the push", func() error {
+	eventually(t, "where names the push", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if err != nil || w.GetSites()[0].GetState() != refs.Unpublished ||
 			w.GetSites()[0].GetDigest() != digest || w.GetSites()[0].GetTrouble().GetCause() == "" {
@@ -297,7 +297,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 		}
 		return nil
 	})
-	waitFor(t, "where has the last known state of the other ref", func() error {
+	eventually(t, "where has the last known state of the other ref", func() error {
 		w, err := hq.whereIs("app/other:1")
 		if err != nil || !strings.Contains(whereText(w), "Newer pushes to s0 are not known: its registry can't be read since") {
 			return fmt.Errorf("%v, %v", w, err)
@@ -309,7 +309,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	}
 	shut.Store(false)
 	hq.monitor.Recheck.Set()
-	waitFor(t, "the ref is delivered", func() error {
+	eventually(t, "the ref is delivered", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if err != nil || w.GetSites()[0].GetState() != "delivered" ||
 			len(w.GetNotes())+len(w.GetUnread())+len(w.GetUnpublished()) > 0 {
@@ -380,7 +380,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	published := func(ref string) {
 		t.Helper()
 		digest := hq.push(ref)
-		waitFor(t, ref+" is published", func() error {
+		eventually(t, ref+" is published", func() error {
 			if _, rec := hq.desired.Record(at(ref)); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("%v", rec)
 			}
@@ -419,7 +419,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 		}},
 	} {
 		x.differ(x.ref)
-		waitFor(t, x.name, func() error { return hq.hides(x.ref) })
+		eventually(t, x.name, func() error { return hq.hides(x.ref) })
 	}
 
 	// A deletion waits some seconds before it is published. The queue's key is taken, so that no worker

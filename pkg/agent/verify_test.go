@@ -47,7 +47,7 @@ func testVerifyNotLookedAt(t *testing.T) {
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	gd := tree["hq/gd"]
 	tree["hq"].push("app/web:1")
-	waitFor(t, "it is equal", func() error {
+	eventually(t, "it is equal", func() error {
 		if done, diffs := gd.verified(); done.GetState() != "equal" || done.GetRefs() != 1 || len(diffs) != 0 {
 			return fmt.Errorf("%v %v", done, diffs)
 		}
@@ -65,7 +65,7 @@ func testVerifyNotLookedAt(t *testing.T) {
 		t.Fatal(err)
 	}
 	gd.Agent.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
-	waitFor(t, "the difference is accepted", func() error {
+	eventually(t, "the difference is accepted", func() error {
 		done, diffs := gd.verified()
 		if done.GetState() != "accepted" || len(diffs) != 1 || !diffs[0].GetAccepted() ||
 			diffs[0].GetKind() != local.KindMissingTag ||
@@ -89,7 +89,7 @@ func testVerifyRepairsOwnGroups(t *testing.T) {
 	}
 	bob := guard.WithLogin(t.Context(), &login.Person{Name: "bob", Expiry: time.Now().Add(time.Hour)})
 	for _, repair := range []bool{false, true} {
-		waitFor(t, fmt.Sprintf("both sites, repair %v", repair), func() error {
+		eventually(t, fmt.Sprintf("both sites, repair %v", repair), func() error {
 			results := &sent[adminv1.VerifyResponse]{}
 			_, err := hq.guard(guard.Login).Do(bob, adminv1.AdminService_Verify_FullMethodName, &adminv1.VerifyRequest{Repair: repair},
 				func(ctx context.Context, req any) (any, error) {

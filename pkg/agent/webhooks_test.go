@@ -103,7 +103,7 @@ func testWebhooksRefusedBelow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	waitFor(t, "headquarters' doctor names the province", func() error {
+	eventually(t, "headquarters' doctor names the province", func() error {
 		found := tree["hq"].doctor.CheckWebhooksBelow()
 		if len(found) != 1 || found[0].Name != "webhooks of s1" || !strings.Contains(found[0].Detail, "not valid JSON") {
 			return fmt.Errorf("it finds %v", found)
@@ -123,7 +123,7 @@ func testWebhooksNone(t *testing.T) {
 	m.publishes("app/web:1")
 	says := func(polled bool) {
 		t.Helper()
-		waitFor(t, fmt.Sprintf("polled: %t", polled), func() error {
+		eventually(t, fmt.Sprintf("polled: %t", polled), func() error {
 			rec, _ := m.Node.Catalog().Get(at("app/web:1"))
 			text := whereText(m.overview.Where(at("app/web:1"), rec))
 			known := !strings.Contains(text, "Newer pushes to hq-a are not known: its registry was last read at")

@@ -17,7 +17,7 @@ func testWhereOnlyWhatWasReported(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	ref := at("app/web:1")
 	pushed := hq.push(ref.String())
-	waitFor(t, "it is published", func() error {
+	eventually(t, "it is published", func() error {
 		if raw, _ := hq.desired.Record(ref); raw == nil {
 			return errors.New("it is not")
 		}

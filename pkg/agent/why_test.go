@@ -80,7 +80,7 @@ func (l *live) why(ref, site string) *adminv1.WhyResponse {
 // after it is in the catalog.
 func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 	l.t.Helper()
-	waitFor(l.t, ref+" is published", func() error {
+	eventually(l.t, ref+" is published", func() error {
 		if w = l.why(ref, site); w.GetHops()[0].GetState() == refs.Unpublished {
 			return fmt.Errorf("%v", w.GetHops()[0])
 		}
@@ -169,7 +169,7 @@ func TestWhy_Refusals(t *testing.T) {
 			h.gd.state(r.ref, "failed")
 			h.hq.state(r.ref, "")
 			var w *adminv1.WhyResponse
-			waitFor(t, "no attempt is running, and the site itself answers", func() error {
+			eventually(t, "no attempt is running, and the site itself answers", func() error {
 				w = h.hq.whyPublished(r.ref, "s1")
 				if last := w.GetHops()[len(w.GetHops())-1]; last.GetState() != "failed" || !last.GetLive() {
 					return fmt.Errorf("%v", last)
@@ -201,7 +201,7 @@ func testWhyRegistryHangs(t *testing.T) {
 	hq.state("app/web:1", "")
 	gd.state("app/web:1", "waiting")
 	var text string
-	waitFor(t, "why reports it", func() error {
+	eventually(t, "why reports it", func() error {
 		gd.monitor.SetRegistryError(fmt.Errorf("ping registry: %w", context.DeadlineExceeded)) // as the check of the registry does some seconds later
 		if text = agenttest.WhyText(hq.whyPublished("app/web:1", "s1")); !strings.Contains(text, "cause: registry-silent") {
 			return errors.New(text)
@@ -231,7 +231,7 @@ func testWhyContentFirst(t *testing.T) {
 	hq := tree["hq"]
 	hq.stage("prod/**")
 	hq.push("prod/web:1")
-	waitFor(t, "the answer names the promotion", func() error {
+	eventually(t, "the answer names the promotion", func() error {
 		if raw, _ := hq.desired.Record(at("prod/web:1")); raw == nil {
 			return errors.New("it is not published yet")
 		}
@@ -256,13 +256,13 @@ func testWhyWaits(t *testing.T) {
 		l.shows("app/web:1", digest)
 		l.state("app/web:1", "")
 	}
-	waitFor(t, "the city has reported to headquarters", func() error {
+	eventually(t, "the city has reported to headquarters", func() error {
 		if !slices.ContainsFunc(hq.Node.Health().Sites, func(h *treev1.SiteHealth) bool { return h.GetSite() == "s2" }) {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	waitFor(t, "headquarters knows", func() error {
+	eventually(t, "headquarters knows", func() error {
 		if w := hq.why("app/web:1", "s2"); w.GetState() != "delivered" || w.GetHops()[2].GetReceipt().GetBytes() == 0 {
 			return fmt.Errorf("%v", w)
 		}
@@ -292,7 +292,7 @@ func testWhyWaits(t *testing.T) {
 		l.state("prod/web:1", "held")
 	}
 	golden(t, "promotion", agenttest.WhyText(hq.whyPublished("prod/web:1", "s2")))
-	waitFor(t, "held refs are not pending work", func() error {
+	eventually(t, "held refs are not pending work", func() error {
 		for _, g := range hq.overview.Tree("").GetGroups() {
 			for _, m := range g.GetMembers() {
 				if m.GetPending() != 0 || m.GetState() != "synced" {
@@ -310,7 +310,7 @@ func testWhyWaits(t *testing.T) {
 	golden(t, "wave", agenttest.WhyText(hq.why("prod/web:1", "s2")))
 	golden(t, "wave-asked-below", agenttest.WhyText(gd.why("prod/web:1", "s2")))
 	hq.steer("r1", "rollback")
-	waitFor(t, "the answer names the rollback, and does not advise to promote it", func() error {
+	eventually(t, "the answer names the rollback, and does not advise to promote it", func() error {
 		w := hq.why("prod/web:1", "s2")
 		if !strings.Contains(w.GetAnswer(), "its newest image was rolled back by ") || strings.Contains(w.GetMend(), "fanoutctl promote") {
 			return fmt.Errorf("%v", w)
@@ -321,7 +321,7 @@ func testWhyWaits(t *testing.T) {
 	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(time.Now().Add(time.Hour)),
 	}}}})
-	waitFor(t, "the city knows the freeze", func() error {
+	eventually(t, "the city knows the freeze", func() error {
 		if f := sz.Node.Catalog().Freezes(time.Now()); len(f) != 1 {
 			return fmt.Errorf("it knows of %v", f)
 		}
@@ -331,7 +331,7 @@ func testWhyWaits(t *testing.T) {
 	for _, l := range []*live{gd, sz} {
 		l.state("app/web:1", "held", "frozen in hq/gd by user/li")
 	}
-	waitFor(t, "headquarters reports it", func() error {
+	eventually(t, "headquarters reports it", func() error {
 		if w := hq.why("app/web:1", "s2"); w.GetCause() != causes.CauseFrozen {
 			return fmt.Errorf("%v", w)
 		}

@@ -138,7 +138,7 @@ func parseConfig(t testing.TB, text string) *config.Config {
 	return cfg
 }
 
-// newAgent creates an agent with the timeouts of production.
+// newAgent creates an agent that is no site of the harness: its configuration comes from a join, or it never runs.
 func newAgent(t testing.TB, cfg *config.Config, change ...func(*Options)) *Agent {
 	t.Helper()
 	opts := Options{Version: "test", Env: envAt(t, cfg.Fabric.Listen)}
@@ -273,10 +273,16 @@ func tick(t testing.TB) {
 	}
 }
 
-// waitFor waits until check returns nil.
-func waitFor(t testing.TB, what string, check func() error) {
+// eventually waits until check returns nil. It gives up before a sweep could hide a lost notification.
+func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
-	world.Eventually(t, 10*time.Minute, func() error {
+	within(t, 2*time.Minute, what, check)
+}
+
+// within is eventually with another limit.
+func within(t testing.TB, limit time.Duration, what string, check func() error) {
+	t.Helper()
+	world.Eventually(t, limit, func() error {
 		if err := check(); err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
@@ -287,7 +293,7 @@ func waitFor(t testing.TB, what string, check func() error) {
 // until waits until ok returns true.
 func until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	waitFor(t, what, func() error {
+	eventually(t, what, func() error {
 		if !ok() {
 			return errors.New("not yet")
 		}

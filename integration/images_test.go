@@ -1,14 +1,17 @@
 package integration
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/random"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
 func reference(t testing.TB, s *site, ref string) name.Reference {
@@ -56,26 +59,11 @@ func shows(t testing.TB, s *site, ref, digest string) {
 	intact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
 }
 
-func TestKilledAgentCatchesUp(t *testing.T) {
-	t.Parallel()
-	sites := start(t,
-		spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"},
-		spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"},
-	)
-	sites["gd-a"].kill()
-	digests := map[string]string{}
-	for i := range 4 {
-		ref := fmt.Sprintf("app/web:%d", i)
-		digests[ref] = push(t, sites["hq-a"], ref, image(t, 1<<18, 2))
+func gone(t testing.TB, s *site, ref string) error {
+	_, err := remote.Head(reference(t, s, ref))
+	var te *transport.Error
+	if errors.As(err, &te) && te.StatusCode == http.StatusNotFound {
+		return nil
 	}
-	sites["hq-c"].kill()
-	sites["gd-a"].start()
-	for ref, digest := range digests {
-		shows(t, sites["sz-a"], ref, digest)
-		shows(t, sites["hq-b"], ref, digest)
-	}
-	sites["hq-c"].start()
-	for ref, digest := range digests {
-		shows(t, sites["hq-c"], ref, digest)
-	}
+	return fmt.Errorf("%s still shows %s (%v)", s.name, ref, err)
 }

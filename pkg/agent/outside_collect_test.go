@@ -1,0 +1,161 @@
+package agent
+
+import (
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// collects makes an embedded registry collect its garbage all the time.
+const collects = ", gc: {interval: 500ms, grace: 500ms}"
+
+// collected waits for a collection that may take all that the registry has now. The kernel gives files the real
+// time, which is far ahead, so they get the virtual one first.
+func (s *site) collected() {
+	s.t.Helper()
+	synctest.Wait()
+	now := time.Now()
+	must(s.t, filepath.WalkDir(s.stored(""), func(path string, _ fs.DirEntry, _ error) error {
+		_ = os.Chtimes(path, now, now) // it may be gone
+		return nil
+	}))
+	time.Sleep(time.Second)
+	until(s.t, "a collection at "+s.name, func() bool {
+		return sum("fanout_registry_collection_last_timestamp_seconds", s) > float64(now.Unix()+2)
+	})
+}
+
+// holdFiles returns the directories of the holds in the site's registry.
+func (s *site) holdFiles() []string {
+	pullable, _ := filepath.Glob(s.stored("repositories/*/*/_manifests/tags/" + registry.HoldPrefix + "*"))
+	private, _ := filepath.Glob(s.stored("repositories/" + registry.HeldRepository + "/_manifests/tags/*"))
+	return append(pullable, private...)
+}
+
+// stores reports whether the last layer of an image is on the disk of the site's registry.
+func (s *site) stores(img registrytest.Image) bool {
+	_, err := os.Stat(s.stored(blobFile(registry.DigestOf(img.Blobs[len(img.Blobs)-1]))))
+	return err == nil
+}
+
+// Unpublished content stays as long as the deletion can be undone, and leaves the disk when its hold has ended. After
+// that, it can be published again like any other content.
+func TestEmbeddedRegistryCollects(t *testing.T) { inWorld(t, testEmbeddedRegistryCollects) }
+
+func testEmbeddedRegistryCollects(t *testing.T) {
+	const ref, size = "app/web:1", 64 << 10
+	hq := start(t, spec{name: "hq-a", group: "hq", extra: "sweep: {interval: 10s}\nholds: {duration: 1m}\n", keys: collects})["hq-a"]
+	img, other := image(size, 2), image(size, 1)
+	hq.quiet(ref, hq.push(ref, img))
+	hq.quiet("app/web:2", hq.push("app/web:2", other))
+	hq.unpublish(ref)
+	hq.loses(ref)
+	hq.collected()
+	_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: ref})
+	must(t, err)
+	hq.shows(ref, img.Manifest.Digest)
+
+	hq.unpublish(ref)
+	if hq.loses(ref); len(hq.holdFiles()) != 1 {
+		t.Errorf("holds: %v", hq.holdFiles())
+	}
+	until(t, "the hold has ended", func() bool { return len(hq.holdFiles()) == 0 })
+	hq.collected()
+	until(t, "the disk shrinks", func() bool { return !hq.stores(img) && sum("fanout_registry_collected_bytes_total", hq) >= 2*size })
+	hq.reports("Collected")
+	hq.shows("app/web:2", other.Manifest.Digest)
+	hq.quiet("app/web:3", hq.push("app/web:3", img))
+	hq.shows("app/web:3", img.Manifest.Digest)
+}
+
+// Content of a running delivery is not collected, although no tag refers to it for longer than the grace period.
+func TestCollectionSparesADelivery(t *testing.T) { inWorld(t, testCollectionSparesADelivery) }
+
+func testCollectionSparesADelivery(t *testing.T) {
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects})
+	hq, gd := all["hq-a"], all["gd-a"]
+	hq.linkTo(gd).Shape(world.Mbit, time.Millisecond)
+	img, carried := registrytest.NewImage(1, registrytest.Bytes(1, 2*mib), registrytest.Bytes(2, 1<<10)), meter(t, hq.linkTo(gd))
+	digest := hq.push("app/web:1", img)
+	until(t, "the small layer is there", func() bool { return gd.stores(img) })
+	if gd.collected(); !gd.stores(img) {
+		t.Error("it was collected")
+	}
+	must(t, gd.gone("app/web:1"))
+	gd.shows("app/web:1", digest)
+	carried(2*mib, 0)
+}
+
+// Staged content is delivered to every site and shown at none, and survives collections there. A promotion and a rollback
+// transfer only manifests and control messages, however large the image is.
+func TestStaged_OnlyTagsMove(t *testing.T) { inWorld(t, testStagedOnlyTagsMove) }
+
+func testStagedOnlyTagsMove(t *testing.T) {
+	const ref, fresh = "prod/web:stable", "prod/web:2.0"
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects},
+		spec{name: "sz-a", group: "hq/gd/sz", keys: collects})
+	hq, gd, sz, img := all["hq-a"], all["gd-a"], all["sz-a"], image(2*chatter, 2)
+	was := hq.push(ref, image(2*chatter, 1))
+	hq.quiet(ref, was)
+	hq.stage()
+	is := hq.push(ref, img)
+	hq.push(fresh, img)
+	for _, s := range []*site{gd, sz} {
+		hq.where(ref, s.name, inState("held"))
+		hq.where(fresh, s.name, inState("held"))
+		if s.collected(); !s.stores(img) || len(s.holdFiles()) == 0 || s.digestOf(ref) != was {
+			t.Errorf("%s shows %s, and has the holds %v", s.name, s.digestOf(ref), s.holdFiles())
+		}
+	}
+	moves := func(to string, do func()) {
+		t.Helper()
+		ways, before := []*world.Way{hq.linkTo(gd).Forward, hq.linkTo(gd).Back, gd.linkTo(sz).Forward, gd.linkTo(sz).Back}, []int64{}
+		for _, w := range ways {
+			before = append(before, w.Bytes())
+		}
+		do()
+		for _, s := range []*site{gd, sz} {
+			s.shows(ref, to)
+			must(t, s.gone(fresh))
+			s.collected()
+		}
+		for i, w := range ways {
+			if n := w.Bytes() - before[i]; n == 0 || n > chatter {
+				t.Errorf("way %d has carried %d bytes", i, n)
+			}
+		}
+	}
+	var first, second startedRollout
+	moves(is, func() {
+		first = hq.promote(ref, "", "{name: city, groups: [hq/gd/sz]}", `{name: rest, groups: ["**"], soak: 1s}`)
+		first.in("succeeded", 2)
+	})
+	moves(was, func() { first.steer("rollback"); first.in("rolled-back", 2) })
+	moves(is, func() {
+		second = hq.promote(ref+"@"+is, "", `{name: all, groups: ["**"]}`)
+		second.in("succeeded", 1)
+	})
+	if n := sum(`fanout_delivery_saved_bytes_total{how="present"}`, gd, sz); n > chatter {
+		t.Errorf("%v bytes count as saved, but none was there before its transfer", n)
+	}
+
+	// A later push changes no receipt.
+	receipt := second.receipt("delivered", is, "hq-a", "gd-a", "sz-a")
+	hq.push(ref, image(1<<10, 1))
+	hq.where(ref, "sz-a", inState("held"))
+	if again := second.receipt("delivered", is, "hq-a", "gd-a", "sz-a"); !maps.EqualFunc(receipt, again, time.Time.Equal) {
+		t.Errorf("the receipt was %v, and is %v", receipt, again)
+	}
+	first.receipt(catalog.GroupRolledBack, was, "gd-a", "sz-a")
+}

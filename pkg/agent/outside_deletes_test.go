@@ -1,0 +1,93 @@
+package agent
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/history"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// With publish.deletes: propagate, a tag that is deleted at headquarters is deleted everywhere, and so is a signature
+// of cosign. With ignore, they stay elsewhere. A deleted referrer always stays elsewhere, and is not restored.
+func TestDeletedAtHeadquarters(t *testing.T) {
+	t.Parallel()
+	for _, policy := range []string{"propagate", "ignore"} {
+		subtestInWorld(t, policy, func(t *testing.T) { testDeletedAtHeadquarters(t, policy) })
+	}
+}
+
+func testDeletedAtHeadquarters(t *testing.T, policy string) {
+	const repo = "app/web"
+	all := start(t, spec{name: "hq-a", group: "hq", extra: "publish: {deletes: " + policy + "}\nsweep: {interval: 2s}\n"},
+		spec{name: "gd-a", group: "hq/gd"})
+	hq, gd, img := all["hq-a"], all["gd-a"], image(1<<10, 1)
+	digest := hq.push("app/web:1", img)
+	stays, goes := hq.sign(repo, img.Manifest, "stays"), hq.sign(repo, img.Manifest, "goes")
+	gd.hasReferrers(repo, img.Manifest, stays, goes)
+	for ref, content := range map[string]registrytest.Image{"app/web:2": img, "app/web:" + catalog.SignatureTags(digest)[0]: image(1<<10, 1)} {
+		hq.quiet(ref, hq.push(ref, content))
+		if hq.deleteTag(ref); policy == "propagate" {
+			gd.loses(ref)
+		} else {
+			hq.where(ref, "hq-a", inState("expired", "headquarters has deleted"))
+			gd.shows(ref, content.Manifest.Digest)
+		}
+		must(t, hq.gone(ref))
+	}
+
+	must(t, hq.registry.DeleteManifest(t.Context(), repo, goes.Digest))
+	hq.listOnly(repo, img.Manifest)
+	hq.reports(goes.Digest)
+	hq.hasReferrers(repo, img.Manifest, stays)
+	gd.hasReferrers(repo, img.Manifest, stays, goes)
+	must(t, hq.gone(repo+":"+goes.Digest))
+
+	hq.shows("app/web:1", digest)
+	gd.shows("app/web:1", digest)
+	gd.shows("app/web:2", hq.push("app/web:2", img))
+}
+
+// A registry is wiped while a sweep asks for its marker, and notifications about its tags arrive before the answer. That
+// is no deletion.
+func TestLossNoticedByAnother(t *testing.T) { inWorld(t, testLossNoticedByAnother) }
+
+func testLossNoticedByAnother(t *testing.T) {
+	const policy, tags = "sweep: {interval: 1s}\npublish: {deletes: propagate}\n", 4
+	all := start(t, spec{name: "hq-a", group: "hq", fake: true, extra: policy}, spec{name: "hq-b", group: "hq", extra: policy})
+	a := all["hq-a"]
+	for i := range tags {
+		ref := fmt.Sprint("app/web:", i)
+		a.quiet(ref, all["hq-b"].push(ref, image(1<<10, 1)))
+	}
+	until(t, "hq-a has a marker", func() bool { return a.faulty.Tag(registry.MarkerRepository, history.MarkerTag(a.name)) != "" })
+	var asking atomic.Bool
+	a.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+		if strings.Contains(r.URL.Path, "/fanout/marker/manifests/") && r.Method != http.MethodPut && !asking.Swap(true) {
+			time.Sleep(5 * time.Second)
+		}
+		return false
+	}})
+	until(t, "a sweep asks for the marker", asking.Load)
+	had := a.faulty.Tags()
+	for ref, digest := range had {
+		a.faulty.RemoveManifest(at(ref).Repository, digest)
+	}
+	for i := range tags {
+		announce(t, a.agent, "delete", "app/web", fmt.Sprint(i), "")
+	}
+	for i := range tags {
+		ref := fmt.Sprint("app/web:", i)
+		a.shows(ref, had[ref])
+	}
+	if a.warnings("Unpublished") > 0 {
+		t.Error("what was wiped counts as deleted")
+	}
+}
