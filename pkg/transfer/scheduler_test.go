@@ -255,6 +255,8 @@ func TestRecall_NotWhileContentFlows(t *testing.T) {
 			c := newChain(t, kbit(20_000))
 			c.links["gd-a"].delay = 100 * time.Millisecond
 			c.timeOf(c.sz, c.blob(first))
+			above := c.links["hq-a"]
+			above.change(func() { above.rate *= 4 }) // so that the province does not wait again between the two pieces
 			c.gd.fetcher.SetBudget(transfer.Budget{Limited: true})
 			time.AfterFunc(time.Second, func() { c.gd.fetcher.SetBudget(transfer.Budget{}) })
 			b, l := c.blob(size), c.links["gd-a"]
