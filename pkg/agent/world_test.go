@@ -12,6 +12,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -45,8 +46,13 @@ func TestMain(m *testing.M) {
 // subtests: see subtestInWorld.
 func inWorld(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
+	cores <- struct{}{}
+	defer func() { <-cores }()
 	inWorldAlone(t, test)
 }
+
+// cores limits the worlds that run at a time. They never wait in real time, so more would only take more memory.
+var cores = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // inWorldAlone is inWorld for a test that measures the whole process.
 func inWorldAlone(t *testing.T, test func(*testing.T)) {
