@@ -5,12 +5,64 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 )
+
+// released builds the programs of an earlier commit from the git history, and returns their directory. They
+// are built once and kept in the user's cache directory. If the history lacks the commit, the test is
+// skipped.
+func released(t testing.TB, commit string) (dir string) {
+	t.Helper()
+	if out, err := exec.Command("git", "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
+		t.Skipf("no commit %s in the git history to build the earlier release from; 'git fetch --unshallow' gets it: %v: %s",
+			commit, err, out)
+	}
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Skipf("no directory to keep the earlier release in: %v", err)
+	}
+	dir = filepath.Join(cache, "fanout-test", commit)
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+	if err := os.MkdirAll(filepath.Dir(dir), 0o750); err != nil {
+		t.Fatal(err)
+	}
+	work, err := os.MkdirTemp(filepath.Dir(dir), "build-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(work)
+	source, bin := filepath.Join(work, "source"), filepath.Join(work, "bin")
+	if err := os.Mkdir(source, 0o750); err != nil {
+		t.Fatal(err)
+	}
+	run := func(in []byte, name string, args ...string) []byte {
+		t.Helper()
+		cmd := exec.Command(name, args...)
+		var errs bytes.Buffer
+		cmd.Stdin, cmd.Stderr = bytes.NewReader(in), &errs
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("building commit %s: %s: %v: %s", commit, name, err, errs.Bytes())
+		}
+		return out
+	}
+	top := strings.TrimSpace(string(run(nil, "git", "rev-parse", "--show-toplevel")))
+	run(run(nil, "git", "-C", top, "archive", commit), "tar", "-x", "-C", source)
+	run(nil, "go", "-C", source, "build", "-buildvcs=false", "-o", bin+string(filepath.Separator), "./cmd/...")
+	if err := os.Rename(bin, dir); err != nil {
+		if _, there := os.Stat(dir); there != nil { // otherwise another run was faster
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
 
 // tool is the fanoutctl of a release.
 type tool struct {

@@ -47,6 +47,16 @@ func (p *promotion) watch(ref, digest string, sites map[string]*site) {
 	p.t.Cleanup(func() { cancel(); wg.Wait() })
 }
 
+func (p *promotion) released() map[string]bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	out := map[string]bool{}
+	for name := range p.first {
+		out[name] = true
+	}
+	return out
+}
+
 // ask sends a request to one member after the other until one answers.
 func (p *promotion) ask(what string, question func(context.Context, adminv1.AdminServiceClient) error) {
 	p.t.Helper()
