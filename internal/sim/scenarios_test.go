@@ -331,3 +331,27 @@ func TestExpiredTagAfterALossOfData(t *testing.T) {
 		s.converge()
 	})
 }
+
+// TestDemandGrowsWhileAMemberIsAway: the last report of that member says nothing about the new repositories.
+func TestDemandGrowsWhileAMemberIsAway(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		province := s.addGroup(hq, "north", groupSpec{registries: 3})
+		city := s.addGroup(province, "city", groupSpec{registries: 1})
+		s.start()
+		r, f, away := rand.New(rand.NewPCG(1, 1)), s.ref("secret/keys:1"), s.root(province)
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		away.crash(false)
+		s.locked(func() { city.secrets = true })
+		city.sites[0].stop()
+		city.sites[0].boot()
+		s.awaitDemand(f, city.sites)
+		s.sleep(5 * time.Second)
+		where, err := ask(hq, all((*process).Where), &adminv1.WhereRequest{Ref: f.name})
+		s.must(err)
+		for _, claim := range where[0].GetSites() {
+			s.must(unless((claim.GetState() == "delivered") != (claim.GetSite() == away.name), "explained: %v", claim))
+		}
+	})
+}

@@ -85,7 +85,7 @@ func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 // ExpectsMore reports whether a result of Received lacks repositories that headquarters grants to this group. The others
 // never come.
 func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
-	if received == nil {
+	if received == nil || proto.Equal(received, n.demand()) {
 		return false
 	}
 	granted := catalog.Union(n.Catalog().Cut(n.cfg.Group, n.demand()))

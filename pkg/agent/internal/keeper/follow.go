@@ -114,7 +114,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			}
 			f.queueDeferred(snap)
 			seen = pos.GetRevision()
-			f.Refs.Reach(seen, f.Node.Received(snap))
+			f.Refs.Reach(seen, f.covered(snap))
 			f.keepBookmark(snap)
 		}
 		again := bookmarkEvery
@@ -145,6 +145,16 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	}
 	f.QueueKept(snap, changed)
 	return revision
+}
+
+// covered returns the repositories that this site's report is about; nil stands for the group's demand. One of several
+// members names them, since the demand can grow while it is away and its last report still counts.
+func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
+	received := f.Node.Received(snap)
+	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) {
+		return snap.Demand()
+	}
+	return received
 }
 
 // freshAge is the age up to which a record is queued however full the queue is.
