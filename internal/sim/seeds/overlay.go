@@ -37,6 +37,7 @@ var edits = []struct{ file, find, with string }{
 	{"os/types_unix.go", "ModTime() time.Time {", "$0 if fs.modTime.Unix() > 1.5e9 { return time.Unix(1.5e9, 0) };"},
 	// Goroutines take turns.
 	{"runtime/synctest.go", "const synctestBaseTime =", "simStart(); $0"},
+	{"runtime/chan.go", "func makechan(t *chantype, size int) *hchan {", "$0 simMake();"},
 	{"runtime/synctest.go", "totalDelta := 0", "simStatus(gp, oldval, newval); $0"},
 	{"runtime/proc.go", "if pp.schedtick%61 == 0 && !sched.runq.empty() {",
 		"if gp := simNext(pp); gp != nil { return gp, false, false }; $0"},
