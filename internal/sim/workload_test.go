@@ -99,33 +99,27 @@ func pushRivals(s *sim, r *rand.Rand) action {
 		first, second := s.newImage(r, f, layerSize(r)), s.newImage(r, f, layerSize(r))
 		defer s.keep(first.top.Digest)()
 		defer s.keep(second.top.Digest)()
-		for _, img := range []*image{first, second, first} { // both orders
+		for _, img := range []*image{first, second, first, second} { // both orders, and a push that is put back
 			s.expect(f, img.top.Digest, s.groups...)
 		}
 		at[0].push(f, first)
 		s.sleep(apart)
 		at[1].push(f, second)
 		winner, listed := "", false
-		s.until("headquarters agrees on "+f.name, func() error {
+		// An agent may put the first image over the second, and learn of that push only from its notification.
+		s.until("durable: the later push to "+f.name+" wins, or is listed as a conflict", func() error {
 			winner = at[0].shows(f)
-			return errors.Join(unless(at[1].shows(f) == winner, "the registries differ"), s.inCatalog(f, winner))
+			if err := errors.Join(unless(at[1].shows(f) == winner, "the registries differ"), s.inCatalog(f, winner)); err != nil {
+				return err
+			}
+			losers, err := s.losers(f)
+			if listed = listed || slices.Contains(losers, second.top.Digest); len(losers) > 0 {
+				_, err = ask(s.hq(), (*process).SettleConflict, &adminv1.SettleConflictRequest{Ref: f.name, Keep: winner})
+			}
+			return errors.Join(err, unless(winner == second.top.Digest || listed, "it has lost in silence"))
 		})
 		s.say("%s wins at %s", short(winner), f.name)
 		s.expect(f, winner, s.groups...)
-		s.until("the conflict over "+f.name+" is settled", func() error {
-			losers, err := s.losers(f)
-			if err != nil {
-				return err
-			}
-			if listed = listed || slices.Contains(losers, second.top.Digest); len(losers) > 0 {
-				req := &adminv1.SettleConflictRequest{Ref: f.name, Keep: winner}
-				_, err = ask(s.hq(), (*process).SettleConflict, req)
-			}
-			return err
-		})
-		if winner != second.top.Digest && !listed {
-			s.fail("durable: the later push to %s has lost, and no conflict is listed", f.name)
-		}
 		s.settle(f)
 	})
 	a.locks = append(a.locks, trueClocks)
