@@ -156,6 +156,7 @@ func testTreeLagOfTheUnheard(t *testing.T) {
 		}
 		return nil
 	})
+	tick(t)
 	of := func(g *treev1.GroupHealth, h *treev1.SiteHealth) *adminv1.TreeGroup {
 		return hq.overview.TreeGroup(g, []*treev1.SiteHealth{h}, head)
 	}
