@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-containerregistry/pkg/name"
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
@@ -81,28 +80,6 @@ func (s *site) all(repo, reference string) (map[string]string, error) {
 		}
 	}
 	return found, nil
-}
-
-// arrives waits until every site returns exactly the same content for a ref as the site where it was pushed.
-func arrives(t testing.TB, sites map[string]*site, from, repo, reference string) {
-	t.Helper()
-	want, err := sites[from].all(repo, reference)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, s := range sites {
-		var got map[string]string
-		eventually(t, fmt.Sprintf("%s shows %s %s", s.name, repo, reference), func() (err error) {
-			got, err = s.all(repo, reference)
-			if err == nil && got["manifest "+reference] != want["manifest "+reference] {
-				return fmt.Errorf("it shows another manifest: %s", got["manifest "+reference])
-			}
-			return err
-		})
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s differs in %s %s (-pushed +shown):\n%.2000s", s.name, repo, reference, diff)
-		}
-	}
 }
 
 // raw is a manifest as bytes.

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"net/http"
@@ -10,8 +9,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	ggcr "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
@@ -49,38 +46,6 @@ func serveFake(t testing.TB, kind string, cfg harbortest.Config) *fakeRegistry {
 func (f *fakeRegistry) savePassword() {
 	if err := os.WriteFile(f.passwordFile, []byte(f.Password()+"\n"), 0o600); err != nil {
 		f.t.Fatal(err)
-	}
-}
-
-// holds waits until the fake shows an image under a ref, and compares its manifest and blobs byte for byte.
-func (f *fakeRegistry) holds(t testing.TB, ref string, img ggcr.Image) {
-	t.Helper()
-	repo, tag, _ := strings.Cut(ref, ":")
-	digest, err := img.Digest()
-	if err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, ref+" arrives", func() error {
-		if got := f.Tag(repo, tag); got != digest.String() {
-			return fmt.Errorf("it shows %q", got)
-		}
-		return nil
-	})
-	raw, err := img.RawManifest()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got, _ := f.Content(repo, digest.String()); !bytes.Equal(got, raw) {
-		t.Errorf("%s: the manifest is %q, not %q", ref, got, raw)
-	}
-	m, err := img.Manifest()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, d := range append(m.Layers, m.Config) {
-		if got, _ := f.Content(repo, d.Digest.String()); int64(len(got)) != d.Size {
-			t.Errorf("%s: blob %s has %d bytes, not %d", ref, d.Digest, len(got), d.Size)
-		}
 	}
 }
 
