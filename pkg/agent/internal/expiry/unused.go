@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A question names records by their revisions: expired ones, or those that a partial catalog does not need.
@@ -54,7 +55,8 @@ func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, he
 	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !here && !c.Node.IsRoot() {
 		return nil
 	}
-	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(ctx, snap, r) })
+	listed := c.lister(ctx)
+	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(snap, r, listed) })
 	if here {
 		return asked
 	}
@@ -82,7 +84,7 @@ func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, he
 }
 
 // mayHave reports whether this site's registry may have the tag of the record with a revision.
-func (c *Collector) mayHave(ctx context.Context, snap *catalog.Snapshot, revision uint64) bool {
+func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func(catalog.Ref) bool) bool {
 	if revision > snap.Position().GetRevision() {
 		return true
 	}
@@ -101,11 +103,24 @@ func (c *Collector) mayHave(ctx context.Context, snap *catalog.Snapshot, revisio
 		return err != nil || st.Shows()
 	}
 	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
-	if indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec)); !indexed {
-		return err != nil
+	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))
+	return err != nil || indexed && listed(catalog.RefOf(rec))
+}
+
+// lister returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
+func (c *Collector) lister(ctx context.Context) func(catalog.Ref) bool {
+	failed, tags := map[string]bool{}, map[catalog.Ref]bool{}
+	return func(ref catalog.Ref) bool {
+		repo := ref.Repository
+		if _, asked := failed[repo]; !asked {
+			failed[repo] = false
+			for tag, err := range c.Registry.Tags(ctx, repo) {
+				tags[catalog.Ref{Repository: repo, Tag: tag}] = true
+				failed[repo] = err != nil && !errors.Is(err, registry.ErrNotFound)
+			}
+		}
+		return failed[repo] || tags[ref]
 	}
-	shown, err := c.Registry.Observe(ctx, catalog.RefOf(rec))
-	return err != nil || shown == catalog.TagDigest(rec)
 }
 
 // peers returns the other members with a registry, and the children. A group is also a child if it is attached here,
