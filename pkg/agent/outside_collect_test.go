@@ -3,16 +3,21 @@ package agent
 import (
 	"io/fs"
 	"maps"
+	"net/http"
 	"os"
+	"path"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -103,8 +108,19 @@ func TestStaged_OnlyTagsMove(t *testing.T) { inWorld(t, testStagedOnlyTagsMove) 
 
 func testStagedOnlyTagsMove(t *testing.T) {
 	const ref, fresh = "prod/web:stable", "prod/web:2.0"
-	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects},
-		spec{name: "sz-a", group: "hq/gd/sz", keys: collects})
+	var puts atomic.Int64 // of the two tags, below headquarters
+	count := func(_ *config.Config, e *env.Env) {
+		e.WrapRegistry = func(next http.Handler) http.Handler {
+			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if tag := path.Base(r.URL.Path); r.Method == http.MethodPut && (tag == at(ref).Tag || tag == at(fresh).Tag) {
+					puts.Add(1)
+				}
+				next.ServeHTTP(w, r)
+			})
+		}
+	}
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects, edit: count},
+		spec{name: "sz-a", group: "hq/gd/sz", keys: collects, edit: count})
 	hq, gd, sz, img := all["hq-a"], all["gd-a"], all["sz-a"], image(2*chatter, 2)
 	was := hq.push(ref, image(2*chatter, 1))
 	hq.quiet(ref, was)
@@ -158,4 +174,7 @@ func testStagedOnlyTagsMove(t *testing.T) {
 		t.Errorf("the receipt was %v, and is %v", receipt, again)
 	}
 	first.receipt(catalog.GroupRolledBack, was, "gd-a", "sz-a")
+	if n := puts.Load(); n != 2*4 {
+		t.Errorf("two sites have put %d tags for one push and three moves", n)
+	}
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/history"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -68,10 +67,19 @@ func testLossNoticedByAnother(t *testing.T) {
 		a.quiet(ref, all["hq-b"].push(ref, image(1<<10, 1)))
 	}
 	until(t, "hq-a has a marker", func() bool { return a.faulty.Tag(registry.MarkerRepository, history.MarkerTag(a.name)) != "" })
-	var asking atomic.Bool
+	var asking, wiped atomic.Bool
+	var looks atomic.Int64
+	looked := make(chan struct{})
 	a.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
-		if strings.Contains(r.URL.Path, "/fanout/marker/manifests/") && r.Method != http.MethodPut && !asking.Swap(true) {
-			time.Sleep(5 * time.Second)
+		switch {
+		case strings.Contains(r.URL.Path, "/fanout/marker/manifests/") && r.Method != http.MethodPut:
+			asking.Store(true)
+			select {
+			case <-looked:
+			case <-t.Context().Done():
+			}
+		case wiped.Load() && harbortest.On(http.MethodHead, "/app/web/manifests/")(r) && looks.Add(1) == tags:
+			close(looked)
 		}
 		return false
 	}})
@@ -80,9 +88,11 @@ func testLossNoticedByAnother(t *testing.T) {
 	for ref, digest := range had {
 		a.faulty.RemoveManifest(at(ref).Repository, digest)
 	}
+	wiped.Store(true)
 	for i := range tags {
 		announce(t, a.agent, "delete", "app/web", fmt.Sprint(i), "")
 	}
+	until(t, "the agent has asked for the tags", func() bool { return looks.Load() >= tags })
 	for i := range tags {
 		ref := fmt.Sprint("app/web:", i)
 		a.shows(ref, had[ref])

@@ -112,6 +112,7 @@ func testPromoteThreeWaves(t *testing.T) {
 	killRoot()
 	root.lead()
 	p.in("awaiting-approval", 1)
+	until(t, "hq-a knows the root", func() bool { return hq.agent.Node.Sync(t.Context()) == nil })
 	approved := time.Now()
 	p.steer("approve")
 	killRoot()
@@ -122,7 +123,7 @@ func testPromoteThreeWaves(t *testing.T) {
 	}
 	opened := func(wave uint32) time.Time { return r.GetWaves()[wave].GetOpened().AsTime() }
 	for _, g := range r.GetGroups() {
-		if at, ok := moved.Load(g.GetGroup()); ok && at.(time.Time).Before(opened(g.GetWave())) {
+		if at, ok := moved.Load(g.GetGroup()); g.GetGroup() != "hq" && (!ok || at.(time.Time).Before(opened(g.GetWave()))) {
 			t.Errorf("%s showed the release before its wave opened", g.GetGroup())
 		}
 	}
