@@ -116,7 +116,7 @@ func (s *sim) checkTree(r *rand.Rand) {
 					continue
 				}
 				for _, f := range s.allRefs() {
-					if t.group.mayNotKnow(f.repo) {
+					if t.group.mayNotKnow(f.repo) || t.mayRemove(f) {
 						continue
 					}
 					want := f.last(t.group)

@@ -104,6 +104,14 @@ func (t *site) excused(f *ref) bool {
 		t.strays(f)
 }
 
+// mayRemove reports whether a newer tag may have taken the place of a ref in subscribe.keep. The site is then synced
+// before it has removed the tag. s.mu is held.
+func (t *site) mayRemove(f *ref) bool {
+	return t.group.trims && !f.isPin() && f.last(t.group) != "" && slices.ContainsFunc(t.s.allRefs(), func(other *ref) bool {
+		return other.repo == f.repo && !other.isPin() && (other.changing || other.revision > f.revision)
+	})
+}
+
 // strays reports whether subscribe.keep may leave a tag as it is, because the agent can't know that it has put it.
 // s.mu is held.
 func (t *site) strays(f *ref) bool {
