@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -353,5 +354,24 @@ func TestDemandGrowsWhileAMemberIsAway(t *testing.T) {
 		for _, claim := range where[0].GetSites() {
 			s.must(unless((claim.GetState() == "delivered") != (claim.GetSite() == away.name), "explained: %v", claim))
 		}
+	})
+}
+
+// TestHoldEndsAfterALossOfData: the new agent's first sweep comes before its catalog, so a later one must find the hold.
+func TestHoldEndsAfterALossOfData(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.holds = time.Minute
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		city := s.addGroup(hq, "city", groupSpec{registries: 1, delay: 100 * time.Millisecond}).sites[0]
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1")
+		img := s.newImage(r, f, 1<<10)
+		s.publish(r, f, img)
+		s.converge()
+		s.unpublish(f, f.name)
+		s.converge()
+		s.must(unless(city.registry.has(registry.HeldRepository, img.top.Digest), "the image was not held"))
+		city.lose(true, false, time.Minute)
+		s.until("the hold has ended", s.holdsEnded)
 	})
 }

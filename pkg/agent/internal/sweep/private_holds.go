@@ -56,10 +56,11 @@ func (s *Sweeper) checkPrivateHolds(ctx context.Context) error {
 		}
 	}
 	copied := s.Config.Registry.Type == registry.TypeHarbor && s.number%strangersEvery == 0
-	if len(put) == 0 && len(s.strangers) == 0 && s.depth == regular && !copied {
+	if len(put) == 0 && len(s.strangers) == 0 && s.listedHolds && !copied {
 		return nil
 	}
 	tags, err := s.Registry.PrivateTags(ctx)
+	s.listedHolds = !errors.Is(err, registry.ErrUnavailable)
 	if err != nil {
 		if len(put) == 0 {
 			return nil // the account may have no rights there

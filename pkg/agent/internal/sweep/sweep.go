@@ -178,6 +178,8 @@ type Sweeper struct {
 	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
 	left     map[string]bool
 	draining bool
+	// listedHolds: the private holds were listed since the last start or outage. That waits for a complete catalog.
+	listedHolds bool
 
 	// The rest is about the sweep in progress.
 
@@ -310,7 +312,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 func (s *Sweeper) Begin(urgent bool) {
 	s.depth, s.probed, s.referrersAPI, s.unavailable, s.missing = regular, false, false, nil, nil
 	if urgent {
-		s.depth = whole
+		s.depth, s.listedHolds = whole, false
 	}
 	s.unreadBefore, s.unread, s.skipped, s.holds = s.unread, map[string]error{}, false, nil
 	s.number++
