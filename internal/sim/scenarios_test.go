@@ -349,11 +349,7 @@ func TestDemandGrowsWhileAMemberIsAway(t *testing.T) {
 		city.sites[0].boot()
 		s.awaitDemand(f, city.sites)
 		s.sleep(5 * time.Second)
-		where, err := ask(hq, all((*process).Where), &adminv1.WhereRequest{Ref: f.name})
-		s.must(err)
-		for _, claim := range where[0].GetSites() {
-			s.must(unless((claim.GetState() == "delivered") != (claim.GetSite() == away.name), "explained: %v", claim))
-		}
+		s.deliveredExceptAt(f, away)
 	})
 }
 
@@ -374,4 +370,40 @@ func TestHoldEndsAfterALossOfData(t *testing.T) {
 		city.lose(true, false, time.Minute)
 		s.until("the hold has ended", s.holdsEnded)
 	})
+}
+
+// TestKeepGrowsWhileAMemberIsAway: the last report of that member says nothing about the tags that it did not keep.
+func TestKeepGrowsWhileAMemberIsAway(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		city := s.addGroup(hq, "city", groupSpec{registries: 3, keep: 1})
+		city.trims = true
+		s.start()
+		r, old, away := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1"), city.sites[0]
+		for _, f := range []*ref{old, s.ref("app/web:2")} {
+			s.publish(r, f, s.newImage(r, f, 1<<10))
+			s.converge()
+		}
+		away.stop()
+		s.locked(func() { city.keep = 0 })
+		for _, member := range city.sites[1:] {
+			member.stop()
+			member.boot()
+		}
+		s.convergeAt(city.sites[1:])
+		s.sleep(5 * time.Second)
+		s.deliveredExceptAt(old, away)
+		away.boot()
+		s.converge()
+		s.deliveredExceptAt(old, nil)
+	})
+}
+
+// deliveredExceptAt fails unless headquarters reports a ref as delivered at all sites but one, which may be nil.
+func (s *sim) deliveredExceptAt(f *ref, away *site) {
+	where, err := ask(s.hq(), all((*process).Where), &adminv1.WhereRequest{Ref: f.name})
+	s.must(err)
+	for _, claim := range where[0].GetSites() {
+		s.must(unless((claim.GetState() == "delivered") != (s.site(claim.GetSite()) == away), "explained: %v", claim))
+	}
 }

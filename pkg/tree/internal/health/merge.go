@@ -204,6 +204,25 @@ func (t *Table) removeUnlisted(s *Source, u *treev1.HealthUpdate) {
 	}
 }
 
+// mayKeepMore reports whether a group may want tags that its earlier subscribe.keep or subscribe.tags left out.
+func mayKeepMore(was, now *treev1.GroupHealth) bool {
+	return was.GetKeep() > 0 && (now.GetKeep() == 0 || now.GetKeep() > was.GetKeep()) ||
+		was.GetKeepRule() != nil && !proto.Equal(was.GetKeepRule(), now.GetKeepRule())
+}
+
+// outdateSilent marks the last reports of a group's silent sites as incomplete, so that no ref counts as delivered
+// because they don't list it. A site's next report replaces that.
+func (t *Table) outdateSilent(group string) {
+	for _, e := range t.sites {
+		h, _ := e.msg.(*treev1.SiteHealth)
+		if h.GetGroup() == group && (h.GetState() == Unreachable || h.GetState() == Unknown) && !neverReported(h) {
+			h = proto.CloneOf(h)
+			h.PendingFrom, h.IndexSum = 1, 0
+			t.set(e, h, e.via)
+		}
+	}
+}
+
 // A new root does not have the reports that its predecessor received. When it reports that a site or group
 // has sent nothing yet, the last known values stay, with the new state.
 

@@ -173,6 +173,9 @@ func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
 		e.gone = false
 		t.gone--
 	}
+	if was, ok := e.msg.(*treev1.GroupHealth); ok && mayKeepMore(was, msg.(*treev1.GroupHealth)) {
+		t.outdateSilent(was.GetGroup())
+	}
 	t.updateIndex(e, msg)
 	e.msg = msg
 	e.resize(proto.Size(msg) + entryBytes)
