@@ -54,7 +54,7 @@ func testFreeze(t *testing.T) {
 	}
 	told := func(reason, words string) {
 		t.Helper()
-		eventually(t, "headquarters tells of "+reason, func() error {
+		eventually(t, "headquarters reports "+reason, func() error {
 			all, _, _ := hq.Events.Since(0)
 			for _, ev := range all {
 				if ev.GetReason() == reason && strings.Contains(ev.GetMessage(), words) {

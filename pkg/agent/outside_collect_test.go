@@ -35,7 +35,7 @@ func (s *site) collected() {
 		_ = os.Chtimes(path, now, now) // it may be gone
 		return nil
 	}))
-	time.Sleep(time.Second)
+	time.Sleep(time.Second) // longer than the grace period
 	until(s.t, "a collection at "+s.name, func() bool {
 		return sum("fanout_registry_collection_last_timestamp_seconds", s) > float64(now.Unix()+2)
 	})
