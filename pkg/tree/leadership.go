@@ -21,8 +21,7 @@ import (
 
 const (
 	// actor of the changes that a root proposes by itself.
-	actor                = "fanout"
-	witnessTransferPause = 10 * time.Second
+	actor = "fanout"
 	// clockWarning is how far a new leader's clock may be behind that of an earlier one before a warning is
 	// logged.
 	clockWarning = 10 * time.Second

@@ -52,7 +52,6 @@ func (l *leadership) membership() {
 	defer stop()
 	tick := time.NewTicker(2 * l.n.cfg.Timeouts.Stream)
 	defer tick.Stop()
-	var handedOver time.Time
 	for {
 		l.mu.Lock()
 		joins := l.joins
@@ -72,10 +71,8 @@ func (l *leadership) membership() {
 		if err := l.finishRemovals(); err != nil && l.ctx.Err() == nil {
 			l.n.log.Warn("finishing the removal of a member", "error", err)
 		}
-		interval := min(witnessTransferPause, 10*l.n.cfg.Timeouts.Stream)
-		if l.n.cfg.RegistryType == health.Witness && time.Since(handedOver) > interval &&
-			l.transferFromWitness() {
-			handedOver = time.Now()
+		if l.n.cfg.RegistryType == health.Witness {
+			l.transferFromWitness()
 		}
 		select {
 		case <-l.ctx.Done():
@@ -148,14 +145,8 @@ func (l *leadership) promote() error {
 		return err
 	}
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter {
+		if s.Suffrage == raft.Voter || !l.hasCaughtUp(s) {
 			continue
-		}
-		site, incarnation := splitID(s.ID)
-		id, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
-		if err != nil || id.GetIncarnation() != incarnation || id.GetEmpty() ||
-			id.GetLastIndex()+catchUp < l.raft.LastIndex() {
-			continue // not ready yet
 		}
 		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", s.ID, err)
@@ -163,4 +154,12 @@ func (l *leadership) promote() error {
 		return nil // one change at a time
 	}
 	return nil
+}
+
+// hasCaughtUp reports whether a server answers, and has nearly all of the log.
+func (l *leadership) hasCaughtUp(s raft.Server) bool {
+	site, incarnation := splitID(s.ID)
+	id, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
+	return err == nil && id.GetIncarnation() == incarnation && !id.GetEmpty() &&
+		id.GetLastIndex()+catchUp >= l.raft.LastIndex()
 }

@@ -2,8 +2,10 @@ package tree
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -98,7 +100,7 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 	defer stop()
 	site, _ := splitID(s.ID)
 	l.n.log.Info("transferring leadership", "member", site)
-	if err := l.raft.LeadershipTransferToServer(s.ID, s.Address).Error(); err != nil {
+	if err := l.n.askTransfer(l.raft, &s); err != nil {
 		return "", fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
 	}
 	for {
@@ -139,27 +141,24 @@ func (l *leadership) anyRegistry() bool {
 	})
 }
 
-// transferFromWitness transfers leadership to a connected member with a working registry, if there is one.
-func (l *leadership) transferFromWitness() bool {
-	future := l.raft.GetConfiguration()
-	if future.Error() != nil {
-		return false
-	}
-	for _, s := range future.Configuration().Servers {
+// transferFromWitness transfers leadership to a member that has caught up and has a working registry, if there is one.
+func (l *leadership) transferFromWitness() {
+	conf, _ := l.servers() // without them, raft has stopped
+	for _, s := range conf {
 		site, _ := splitID(s.ID)
 		h, live := l.table.Site(site)
 		if site == l.n.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
-			!h.GetRegistryOk() {
+			!h.GetRegistryOk() || !l.hasCaughtUp(s) {
 			continue
 		}
-		l.n.log.Info("a witness transfers its leadership", "member", site)
-		if err := l.raft.LeadershipTransferToServer(s.ID, s.Address).Error(); err != nil {
+		err := l.n.askTransfer(l.raft, &s)
+		if err == nil {
+			l.n.log.Info("a witness has transferred its leadership", "member", site)
+			return
+		} else if !errors.Is(err, ErrRefused) {
 			l.n.log.Warn("transferring leadership", "member", site, "error", err)
-			continue
 		}
-		return true
 	}
-	return false
 }
 
 // transferLeadershipOnStop spares the group an election when its root stops.
@@ -168,9 +167,56 @@ func (n *Node) transferLeadershipOnStop(r *raft.Raft) {
 		return
 	}
 	// Raft answers within its election timeout.
-	if err := r.LeadershipTransfer().Error(); err != nil {
+	if err := n.askTransfer(r, nil); err != nil {
 		n.log.Info("leadership was not transferred", "error", err)
 		return
 	}
 	n.log.Info("leadership was transferred")
+}
+
+// raftBackoff is the longest time for which raft sends no entries to a server after it has failed to reach it.
+const raftBackoff = 11 * time.Second
+
+// askTransfer asks raft to transfer leadership to a server. If that is nil, raft chooses one. After a transfer has
+// failed, the next one to that server is refused for some time.
+//
+// A transfer that times out may leave a request for the goroutine that replicates to the server. Until that goroutine
+// has taken the request, the next transfer blocks, and raft refuses all entries. If the term ends first, raft refuses
+// them in all later terms, too.
+func (n *Node) askTransfer(r *raft.Raft, to *raft.Server) (err error) {
+	var id raft.ServerID // empty: any server
+	if to != nil {
+		id = to.ID
+	}
+	if wait := n.reserveTransfer(id); wait > 0 {
+		return refused("an earlier transfer of leadership is under way or has failed: try again in %s", wait.Round(time.Second))
+	}
+	if to != nil {
+		err = r.LeadershipTransferToServer(to.ID, to.Address).Error()
+	} else {
+		err = r.LeadershipTransfer().Error()
+	}
+	if err == nil || neverLogged(err) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.transferPauses, id)
+	}
+	return err
+}
+
+// reserveTransfer returns how long a transfer to a server must wait. If it need not, the next one must.
+func (n *Node) reserveTransfer(id raft.ServerID) (wait time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for other, end := range n.transferPauses {
+		if left := time.Until(end); left <= 0 {
+			delete(n.transferPauses, other)
+		} else if other == id || other == "" || id == "" {
+			wait = max(wait, left)
+		}
+	}
+	if wait == 0 {
+		n.transferPauses[id] = time.Now().Add(raftBackoff + 2*n.cfg.Timeouts.Call) // to dial, and for the response
+	}
+	return wait
 }
