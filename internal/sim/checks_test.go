@@ -26,6 +26,7 @@ func (t *site) checkMove(name, digest string) {
 	defer s.mu.Unlock()
 	f, img := s.refs[name], s.images[digest]
 	switch {
+	case digest == "" && registry.IsHoldTag(tag): // a hold ends, also after the subscription has
 	case !t.group.mayGet(repo):
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
 	case digest != "" && (img == nil || img.repo != repo):

@@ -1,11 +1,13 @@
 package sim
 
 import (
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -406,4 +408,73 @@ func (s *sim) deliveredExceptAt(f *ref, away *site) {
 	for _, claim := range where[0].GetSites() {
 		s.must(unless((claim.GetState() == "delivered") != (s.site(claim.GetSite()) == away), "explained: %v", claim))
 	}
+}
+
+// TestBusyTagDuringALossOfData: an agent of headquarters returns without its data, and its registry shows an image that
+// the record no longer lists. That is a conflict, and must not move the tag back.
+func TestBusyTagDuringALossOfData(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 3})
+		s.start()
+		r, f, away := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest"), hq.sites[2]
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		var pushes sync.WaitGroup
+		pushes.Go(func() {
+			s.sleep(5 * time.Second)
+			for range rememberedImages + 1 {
+				s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+			}
+		})
+		away.lose(true, false, time.Minute)
+		pushes.Wait()
+		s.converge()
+	})
+}
+
+// TestOnlyTheCityHasTheBase: a frozen province keeps its new images in another repository, where they are no base. So it
+// takes a layer whole, and forwards a delta for it.
+func TestOnlyTheCityHasTheBase(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		province := s.addGroup(hq, "province", groupSpec{registries: 1, harbor: true, private: true, rate: world.Mbit})
+		s.addGroup(province, "city", groupSpec{registries: 1, deltas: true, rate: world.Mbit})
+		s.start()
+		r, until := rand.New(rand.NewPCG(1, 1)), timestamppb.New(time.Now().Add(time.Minute))
+		s.locked(func() { province.freezes++ })
+		_, err := ask(province, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
+		s.must(err)
+		for i := range uint64(2) { // the layers have nothing in common, but a delta compresses them
+			f, img := s.ref(fmt.Sprint("app/web:", i)), &image{repo: "app/web", blobs: map[string][]byte{}}
+			img.top = img.add(registrytest.NewImage(i, hex.AppendEncode(nil, registrytest.Bytes(i, 200<<10))))
+			s.publish(r, f, s.register(img))
+			s.sleep(20 * time.Second)
+		}
+		s.converge()
+		province.sites[0].readCounters()
+		s.locked(func() { err = unless(province.traffic.resent > 100<<10, "the province has forwarded no delta") })
+		s.must(err)
+	})
+}
+
+// TestHoldEndsAfterTheSubscription: a site releases its hold in a repository to which it no longer subscribes.
+func TestHoldEndsAfterTheSubscription(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.holds = time.Minute
+		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1, embedded: true, secrets: true})
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("secret/keys:1")
+		s.locked(func() { city.freezes++ })
+		until := timestamppb.New(time.Now().Add(10 * time.Second))
+		_, err := ask(city, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
+		s.must(err)
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.until("the image is held", func() error { return unless(s.holdsEnded() != nil, "it is not") })
+		city.sites[0].stop()
+		s.locked(func() { city.secrets, city.wavers = false, true })
+		city.sites[0].boot()
+		s.awaitDemand(f, city.sites)
+		s.locked(func() { city.wavers = false })
+		s.until("the hold has ended", s.holdsEnded)
+	})
 }

@@ -114,7 +114,8 @@ func (t *site) readCounters() {
 		name, value, _ := strings.Cut(line, " ")
 		var total *int64
 		switch {
-		case strings.HasPrefix(name, "fanout_transfer_resent_bytes_total"):
+		case strings.HasPrefix(name, "fanout_transfer_resent_bytes_total"),
+			name == `fanout_transfer_link_bytes_total{reason="forwarded"}`: // a delta that only a city has the base for
 			total = &a.resent
 		case name == `fanout_delivery_saved_bytes_total{how="delta"}`:
 			total = &a.saved
