@@ -220,7 +220,7 @@ func (l *leadership) finishRemovals() error {
 		}
 		if site == l.n.cfg.Site {
 			// Members that know of the removal no longer answer this site, so it can't choose the next root.
-			return l.n.askTransfer(l.raft, nil)
+			return l.raft.LeadershipTransfer().Error()
 		}
 		if err := l.mayBeRemoved(l.ctx, conf, site); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -145,7 +146,7 @@ func (l *leadership) promote() error {
 		return err
 	}
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter || !l.hasCaughtUp(s) {
+		if s.Suffrage == raft.Voter || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
 			continue
 		}
 		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
@@ -156,10 +157,9 @@ func (l *leadership) promote() error {
 	return nil
 }
 
-// hasCaughtUp reports whether a server answers, and has nearly all of the log.
-func (l *leadership) hasCaughtUp(s raft.Server) bool {
+// hasLog reports whether a server answers, and has the raft log up to an index.
+func (l *leadership) hasLog(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
-	id, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
-	return err == nil && id.GetIncarnation() == incarnation && !id.GetEmpty() &&
-		id.GetLastIndex()+catchUp >= l.raft.LastIndex()
+	id, err := l.n.identifyAt(ctx, l.n.addressOf(s), site)
+	return err == nil && id.GetIncarnation() == incarnation && !id.GetEmpty() && id.GetLastIndex() >= index
 }

@@ -41,7 +41,6 @@ import (
 	"maps"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -103,8 +102,6 @@ type Node struct {
 	ended   bool // no new tracked goroutines may start
 	waiting string
 	streams sync.WaitGroup
-	// transferPauses says when leadership may be transferred to a server again: see askTransfer.
-	transferPauses map[raft.ServerID]time.Time
 }
 
 // New returns a node that is not running yet.
@@ -129,7 +126,6 @@ func New(cfg Config) (*Node, error) {
 		cfg: cfg, id: serverID(cfg.Site, cfg.Incarnation), run: randomID(), log: cfg.Logger, metrics: m,
 		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
-		transferPauses: map[raft.ServerID]time.Time{},
 	}
 	n.own.Env = cfg.Env
 	n.self = n.own.Join(cfg.Group, cfg.Site)

@@ -99,9 +99,8 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 	changed, stop := l.n.rosterChanged.Watch()
 	defer stop()
 	site, _ := splitID(s.ID)
-	l.n.log.Info("transferring leadership", "member", site)
-	if err := l.n.askTransfer(l.raft, &s); err != nil {
-		return "", fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
+	if err := l.askTransfer(ctx, s); err != nil {
+		return "", err
 	}
 	for {
 		now, _ := leader(l.raft)
@@ -120,6 +119,26 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 		case <-changed:
 		}
 	}
+}
+
+// askTransfer asks raft to transfer leadership to a server, once that has the whole log.
+//
+// Raft must not be asked earlier. A transfer to a server that takes no entries leaves a request in raft's queue, and the
+// next transfer blocks on that queue. Raft then refuses all entries. If the term ends first, it refuses them in all
+// later terms, too.
+func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
+	site, _ := splitID(s.ID)
+	last, patience := l.raft.LastIndex(), l.n.cfg.Timeouts.Election
+	for end := time.Now().Add(patience); !l.hasLog(ctx, s, last); {
+		if time.Now().After(end) || !pause(ctx, patience/10) {
+			return refused("site %s lacks the newest changes of its group: try again when it has caught up", site)
+		}
+	}
+	l.n.log.Info("transferring leadership", "member", site)
+	if err := l.raft.LeadershipTransferToServer(s.ID, s.Address).Error(); err != nil {
+		return fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
+	}
+	return nil
 }
 
 // isWitness reports whether a member has no registry.
@@ -141,21 +160,21 @@ func (l *leadership) anyRegistry() bool {
 	})
 }
 
-// transferFromWitness transfers leadership to a member that has caught up and has a working registry, if there is one.
+// transferFromWitness transfers leadership to a connected member with a working registry, if there is one.
 func (l *leadership) transferFromWitness() {
-	conf, _ := l.servers() // without them, raft has stopped
+	conf, _ := l.servers() // it fails only if raft has stopped
 	for _, s := range conf {
 		site, _ := splitID(s.ID)
 		h, live := l.table.Site(site)
 		if site == l.n.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
-			!h.GetRegistryOk() || !l.hasCaughtUp(s) {
+			!h.GetRegistryOk() {
 			continue
 		}
-		err := l.n.askTransfer(l.raft, &s)
+		err := l.askTransfer(l.ctx, s)
 		if err == nil {
-			l.n.log.Info("a witness has transferred its leadership", "member", site)
 			return
-		} else if !errors.Is(err, ErrRefused) {
+		}
+		if !errors.Is(err, ErrRefused) {
 			l.n.log.Warn("transferring leadership", "member", site, "error", err)
 		}
 	}
@@ -167,56 +186,9 @@ func (n *Node) transferLeadershipOnStop(r *raft.Raft) {
 		return
 	}
 	// Raft answers within its election timeout.
-	if err := n.askTransfer(r, nil); err != nil {
+	if err := r.LeadershipTransfer().Error(); err != nil {
 		n.log.Info("leadership was not transferred", "error", err)
 		return
 	}
 	n.log.Info("leadership was transferred")
-}
-
-// raftBackoff is the longest time for which raft sends no entries to a server after it has failed to reach it.
-const raftBackoff = 11 * time.Second
-
-// askTransfer asks raft to transfer leadership to a server. If that is nil, raft chooses one. After a transfer has
-// failed, the next one to that server is refused for some time.
-//
-// A transfer that times out may leave a request for the goroutine that replicates to the server. Until that goroutine
-// has taken the request, the next transfer blocks, and raft refuses all entries. If the term ends first, raft refuses
-// them in all later terms, too.
-func (n *Node) askTransfer(r *raft.Raft, to *raft.Server) (err error) {
-	var id raft.ServerID // empty: any server
-	if to != nil {
-		id = to.ID
-	}
-	if wait := n.reserveTransfer(id); wait > 0 {
-		return refused("an earlier transfer of leadership is under way or has failed: try again in %s", wait.Round(time.Second))
-	}
-	if to != nil {
-		err = r.LeadershipTransferToServer(to.ID, to.Address).Error()
-	} else {
-		err = r.LeadershipTransfer().Error()
-	}
-	if err == nil || neverLogged(err) {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		delete(n.transferPauses, id)
-	}
-	return err
-}
-
-// reserveTransfer returns how long a transfer to a server must wait. If it need not, the next one must.
-func (n *Node) reserveTransfer(id raft.ServerID) (wait time.Duration) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for other, end := range n.transferPauses {
-		if left := time.Until(end); left <= 0 {
-			delete(n.transferPauses, other)
-		} else if other == id || other == "" || id == "" {
-			wait = max(wait, left)
-		}
-	}
-	if wait == 0 {
-		n.transferPauses[id] = time.Now().Add(raftBackoff + 2*n.cfg.Timeouts.Call) // to dial, and for the response
-	}
-	return wait
 }

@@ -1,6 +1,7 @@
 package tree_test
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -8,34 +9,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// TestLead_AgainAfterATimeout: raft has not sent anything yet to a member that has just returned, so a transfer to it
-// times out. The root must still commit changes, and a later transfer must work.
-func TestLead_AgainAfterATimeout(t *testing.T) { inWorld(t, testLeadAgainAfterATimeout) }
+// TestLead_MemberThatTakesNoEntries: a member answers, but can't write its raft log. However often an operator asks
+// for it as the root, the group commits changes, and the transfer works once the member has caught up.
+func TestLead_MemberThatTakesNoEntries(t *testing.T) { inWorld(t, testLeadMemberThatTakesNoEntries) }
 
-func testLeadAgainAfterATimeout(t *testing.T) {
+func testLeadMemberThatTakesNoEntries(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
 	f.start(three...)
 	r := root(t, hq)
 	r.publish("app", "first", "x")
-	away := hq[slices.IndexFunc(hq, func(s *site) bool { return s != r })]
-	until(t, "the member has the log", func() bool { return away.shows("app", "first", "x") })
-	away.kill()
-	r.publish("app", "missed", "x")
-	time.Sleep(22 * time.Second) // raft has just begun a back-off of ten seconds
-	away.start()
-	time.Sleep(time.Second)
-	if _, err := r.node.Lead(t.Context(), away.cfg.Site); err == nil {
-		t.Fatal("the first transfer has not timed out")
+	full := hq[slices.IndexFunc(hq, func(s *site) bool { return s != r })]
+	until(t, "the member has the log", func() bool { return full.shows("app", "first", "x") })
+	full.full.Store(true)
+	for i := range 5 {
+		began := time.Now()
+		r.publish("app", fmt.Sprint("tag", i), "x")
+		if took := time.Since(began); took > quick().Election {
+			t.Errorf("after %d transfers, a change took %s", i, took)
+		}
+		_, err := r.node.Lead(t.Context(), full.cfg.Site)
+		wantErr(t, err, tree.ErrRefused, "lacks the newest changes")
 	}
-	time.Sleep(time.Second)
-	_, err := r.node.Lead(t.Context(), away.cfg.Site)
-	wantErr(t, err, tree.ErrRefused, "try again in")
-	if _, err := r.node.Propose(t.Context(), "test", publishChange("app", "after", "x", 0)); err != nil {
-		t.Fatal(err)
-	}
-	until(t, "a later transfer works", func() bool {
-		_, err := r.node.Lead(t.Context(), away.cfg.Site)
+	full.full.Store(false)
+	until(t, "the transfer works", func() bool {
+		_, err := r.node.Lead(t.Context(), full.cfg.Site)
 		return err == nil
 	})
 }
