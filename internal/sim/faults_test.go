@@ -213,7 +213,12 @@ func (t *site) lose(agentData, content bool, lasts time.Duration) {
 	}
 	if t.group.parent == nil {
 		s.sleep(aftermath / 2) // until the agent has noticed the loss, its reports are old
-		s.until(t.name+" is synced again", func() error { return errors.Join(t.settleOldImages(), s.reportedSynced(t)) })
+		s.until(t.name+" is synced again", func() error {
+			if agentData {
+				t.settleOldImages()
+			}
+			return s.reportedSynced(t)
+		})
 	}
 }
 
@@ -222,26 +227,30 @@ const rememberedImages = 10
 
 // settleOldImages decides the conflicts that the manual announces for an agent without its data: its registry shows an
 // image that the tag has left too long ago. Any other conflict stays.
-func (t *site) settleOldImages() (err error) {
-	s, old := t.s, map[*ref]string{}
+func (t *site) settleOldImages() {
+	s := t.s
 	var refs []*ref
-	s.locked(func() {
-		for _, f := range s.allRefs() {
-			values := f.values[t.group]
-			later := slices.Compact(slices.Sorted(slices.Values(values[slices.Index(values, f.stray[t])+1:])))
-			if f.stray[t] != "" && len(later) > rememberedImages {
-				refs, old[f] = append(refs, f), f.stray[t]
-			}
-		}
-	})
+	s.locked(func() { refs = s.allRefs() })
 	for _, f := range refs {
-		if losers, _ := s.losers(f); slices.Equal(losers, []string{old[f]}) && s.tryLock(f.name) {
-			s.say("%s does not recognize %s at %s", t.name, short(old[f]), f.name)
-			_, err = ask(s.hq(), (*process).SettleConflict, &adminv1.SettleConflictRequest{Ref: f.name, Keep: s.current(f)})
+		old, later := "", map[string]bool{}
+		s.locked(func() {
+			old = f.stray[t]
+			for _, digest := range slices.Backward(f.values[t.group]) {
+				if digest == old {
+					break
+				}
+				later[digest] = true
+			}
+		})
+		if delete(later, ""); old == "" || len(later) <= rememberedImages {
+			continue
+		}
+		if losers, _ := s.losers(f); slices.Equal(losers, []string{old}) && s.tryLock(f.name) {
+			s.say("%s does not recognize %s at %s", t.name, short(old), f.name)
+			_, _ = ask(s.hq(), (*process).SettleConflict, &adminv1.SettleConflictRequest{Ref: f.name, Keep: s.current(f)}) // else it is tried again
 			s.unlock(f.name)
 		}
 	}
-	return err
 }
 
 // wipe stops the registry and removes its content, unless that would destroy the last copy of an image.

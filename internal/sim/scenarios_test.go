@@ -419,29 +419,33 @@ func TestBusyTagDuringALossOfData(t *testing.T) {
 		r, f, away := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest"), hq.sites[2]
 		s.publish(r, f, s.newImage(r, f, 1<<10))
 		s.converge()
-		var pushes sync.WaitGroup
-		pushes.Go(func() {
-			s.sleep(5 * time.Second)
-			for range rememberedImages + 1 {
-				s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
-			}
+		old := away.shows(f)
+		var lost sync.WaitGroup
+		defer lost.Wait()
+		lost.Go(func() { away.lose(true, false, time.Minute) })
+		s.sleep(5 * time.Second)
+		for range rememberedImages + 1 {
+			s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+		}
+		s.until("the old image is listed as a conflict", func() error {
+			losers, err := s.losers(f)
+			return errors.Join(err, unless(slices.Equal(losers, []string{old}), "the losers are %v", losers))
 		})
-		away.lose(true, false, time.Minute)
-		pushes.Wait()
 		s.converge()
 	})
 }
 
 // TestOnlyTheCityHasTheBase: a frozen province keeps its new images in another repository, where they are no base. So it
-// takes a layer whole, and forwards a delta for it.
+// takes a layer whole, and forwards one delta of it to both cities.
 func TestOnlyTheCityHasTheBase(t *testing.T) {
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
 		province := s.addGroup(hq, "province", groupSpec{registries: 1, harbor: true, private: true, rate: world.Mbit})
-		s.addGroup(province, "city", groupSpec{registries: 1, deltas: true, rate: world.Mbit})
+		for _, city := range []string{"city1", "city2"} {
+			s.addGroup(province, city, groupSpec{registries: 1, deltas: true, rate: world.Mbit})
+		}
 		s.start()
 		r, until := rand.New(rand.NewPCG(1, 1)), timestamppb.New(time.Now().Add(time.Minute))
-		s.locked(func() { province.freezes++ })
 		_, err := ask(province, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
 		s.must(err)
 		for i := range uint64(2) { // the layers have nothing in common, but a delta compresses them
@@ -452,8 +456,9 @@ func TestOnlyTheCityHasTheBase(t *testing.T) {
 		}
 		s.converge()
 		province.sites[0].readCounters()
-		s.locked(func() { err = unless(province.traffic.resent > 100<<10, "the province has forwarded no delta") })
-		s.must(err)
+		var forwarded int64
+		s.locked(func() { forwarded = province.traffic.resent })
+		s.must(unless(forwarded > 200<<10 && forwarded < 300<<10, "the province has forwarded %d bytes, not one delta", forwarded))
 	})
 }
 
@@ -464,7 +469,6 @@ func TestHoldEndsAfterTheSubscription(t *testing.T) {
 		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1, embedded: true, secrets: true})
 		s.start()
 		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("secret/keys:1")
-		s.locked(func() { city.freezes++ })
 		until := timestamppb.New(time.Now().Add(10 * time.Second))
 		_, err := ask(city, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
 		s.must(err)
