@@ -19,7 +19,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-var webScreenshots = flag.String("web.pictures", "", "a directory for screenshots of the web page; if it is set, TestWebPage runs nine sites instead of three")
+var webScreenshots = flag.String("web.pictures", "", "a directory for screenshots of the web page; if it is set, TestWebPage_Long runs nine sites instead of three")
 
 const (
 	// follows is the maximum delay with which the page shows what the agent knows.

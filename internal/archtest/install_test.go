@@ -13,7 +13,7 @@ import (
 )
 
 // TestInstallable: "go install" builds both commands from the address of the repository. It refuses a module that
-// replaces or excludes others, and has only what is committed. TestGoInstall of package integration tries it.
+// replaces or excludes others, and has only what is committed. TestGoInstall_Long of package integration tries it.
 func TestInstallable(t *testing.T) {
 	root := filepath.Join("..", "..")
 	run := func(program string, args ...string) []byte {

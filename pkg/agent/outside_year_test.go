@@ -34,7 +34,7 @@ const (
 	settled = 5 * cycle
 )
 
-var yearRounds = flag.Int("year.rounds", 365, "rounds of TestYearOfRetention")
+var yearRounds = flag.Int("year.rounds", 365, "rounds of TestYearOfRetention_Long")
 
 // tier is a site with a Harbor that cleans up every night.
 type tier struct {

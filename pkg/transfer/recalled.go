@@ -10,7 +10,7 @@ import (
 
 // gRPC drops what arrives for a request that was recalled, so a site can't see those bytes. It asks its source.
 
-// maxAnswered is for how many requests a server remembers how far it has answered them.
+// maxAnswered is the number of recent requests whose progress a server remembers.
 const maxAnswered = 4096
 
 // requestID names a request at its server.

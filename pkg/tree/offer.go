@@ -82,8 +82,8 @@ func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 	return snap.Received(demand)
 }
 
-// ExpectsMore reports whether a result of Received lacks repositories that headquarters grants to this group. The others
-// never come.
+// ExpectsMore reports whether a result of Received lacks repositories that headquarters grants to this group. Those without
+// a grant never arrive.
 func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
 	if received == nil || proto.Equal(received, n.demand()) {
 		return false

@@ -17,7 +17,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-var pictures = flag.String("web.pictures", "", "a folder for pictures of the pages that TestPages looks at")
+var pictures = flag.String("web.pictures", "", "a folder for pictures of the pages that TestPages_Long looks at")
 
 // troubled is a fabric of 400 groups with all kinds of problems.
 func troubled() *fabric {

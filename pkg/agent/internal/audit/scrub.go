@@ -39,7 +39,7 @@ type ScrubState struct {
 
 // scrubber checks every digest of the catalog in turn, pass after pass.
 //
-// It goes in the order of their positions. These are evenly distributed, so a position says when it is due, and
+// It takes the items in the order of their positions: see scrub_order.go. An item says when it is due, so
 // nothing must be counted to spread the checks over the interval. A pass that was interrupted, or is late,
 // spreads the rest over the remaining time.
 type scrubber struct {
@@ -57,14 +57,14 @@ type scrubber struct {
 	saved time.Time
 }
 
-// place returns the position of a digest between 0 and 1.
+// place maps a position to a number between 0 and 1.
 func place(hexDigest string) float64 {
 	var b [8]byte
 	_, _ = hex.Decode(b[:], []byte(hexDigest[:min(len(hexDigest), 16)]))
 	return float64(binary.BigEndian.Uint64(b[:])) / (1 << 64)
 }
 
-// sliceEnd returns the first digest after the slice of a digest; empty: it is the last slice.
+// sliceEnd returns the first position after the slice of a position; empty: it is the last slice.
 func sliceEnd(hexDigest string) string {
 	n := int(place(hexDigest)*scrubSlices) + 1
 	if n >= scrubSlices {

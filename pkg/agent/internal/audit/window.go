@@ -73,7 +73,7 @@ func (w *window) item(digest string, manifest bool, size int64, repo string) (it
 		it = &scrubItem{Digest: d, Manifest: manifest, Size: size}
 		w.items[d] = it
 	}
-	if n := len(it.Repos); n == 0 || it.Repos[n-1] != repo && !slices.Contains(it.Repos, repo) { // they mostly come in order
+	if !slices.Contains(it.Repos, repo) {
 		it.Repos = append(it.Repos, repo)
 		return it, true
 	}

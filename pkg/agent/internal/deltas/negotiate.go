@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// negotiate sets the base and the offer. The offer is that of a delta that is made, unless it does not pay. The layer
-// has waited some time for the bases.
+// negotiate sets the base and the offer. The offer is that of a delta that is made, unless it does not pay. waited is
+// the time that it took to find the bases.
 func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited time.Duration) (err error) {
 	began := time.Now()
 	// On a busy link each answer waits behind content. A delta that is offered after the layer could have come gains no time.

@@ -44,7 +44,7 @@ func (f *Follower) terms(snap *catalog.Snapshot) []byte {
 		f.Config.Registry.Names)
 }
 
-// usesBookmark reports whether a bookmark can be true. In shadow mode nothing is stored of the tags.
+// usesBookmark reports whether this site can keep a bookmark. In shadow mode nothing is stored of the tags.
 func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
 	return desired.IsComplete(snap) && f.Config.Registry.Type != "none" && f.Config.Mode != config.ModeShadow
 }

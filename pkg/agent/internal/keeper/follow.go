@@ -150,8 +150,8 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 // maxCovered is the size of the largest demand that each report may repeat, in bytes.
 const maxCovered = 2 << 10
 
-// covered returns the repositories that this site's report is about; nil stands for the group's demand. One of several
-// members names them, since the demand can grow while it is away and its last report still counts.
+// covered returns the repositories that this site's report is about; nil stands for the group's demand. In a group of
+// several members the report names them, since the demand can grow while it is away and its last report still counts.
 func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
 	received := f.Node.Received(snap)
 	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) &&

@@ -178,7 +178,7 @@ type Sweeper struct {
 	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
 	left     map[string]bool
 	draining bool
-	// listedHolds: the private holds were listed since the last start or outage. That waits for a complete catalog.
+	// listedHolds is set once the private holds have been listed after a start or an outage.
 	listedHolds bool
 
 	// The rest is about the sweep in progress.
