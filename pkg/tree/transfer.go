@@ -170,6 +170,7 @@ func (l *leadership) transferFromWitness() {
 			!h.GetRegistryOk() {
 			continue
 		}
+		l.n.log.Info("a witness transfers its leadership", "member", site)
 		err := l.askTransfer(l.ctx, s)
 		if err == nil {
 			return
