@@ -2,7 +2,6 @@ package tree
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -130,8 +129,12 @@ func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
 	site, _ := splitID(s.ID)
 	last, patience := l.raft.LastIndex(), l.n.cfg.Timeouts.Election
 	for end := time.Now().Add(patience); !l.hasLog(ctx, s, last); {
-		if time.Now().After(end) || !pause(ctx, patience/10) {
-			return refused("site %s lacks the newest changes of its group: try again when it has caught up", site)
+		if !pause(ctx, patience/10) {
+			return context.Cause(ctx)
+		}
+		if time.Now().After(end) {
+			return refused("site %s does not answer, or lacks the newest changes of group %s; 'fanoutctl doctor' "+
+				"checks its members", site, l.n.cfg.Group)
 		}
 	}
 	l.n.log.Info("transferring leadership", "member", site)
@@ -175,9 +178,7 @@ func (l *leadership) transferFromWitness() {
 		if err == nil {
 			return
 		}
-		if !errors.Is(err, ErrRefused) {
-			l.n.log.Warn("transferring leadership", "member", site, "error", err)
-		}
+		l.n.log.Warn("transferring leadership", "member", site, "error", err)
 	}
 }
 

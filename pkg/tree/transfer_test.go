@@ -1,6 +1,8 @@
 package tree_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -30,6 +32,11 @@ func testLeadMemberThatTakesNoEntries(t *testing.T) {
 		}
 		_, err := r.node.Lead(t.Context(), full.cfg.Site)
 		wantErr(t, err, tree.ErrRefused, "lacks the newest changes")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), quick().Election/2)
+	defer cancel()
+	if _, err := r.node.Lead(ctx, full.cfg.Site); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a call that ran out of time: %v", err)
 	}
 	full.full.Store(false)
 	until(t, "the transfer works", func() bool {
