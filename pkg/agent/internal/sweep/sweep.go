@@ -179,6 +179,7 @@ type Sweeper struct {
 	left     map[string]bool
 	draining bool
 	// listedHolds is set once the private holds have been listed after a start or an outage.
+	// Listing waits for a complete catalog.
 	listedHolds bool
 
 	// The rest is about the sweep in progress.
