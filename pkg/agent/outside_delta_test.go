@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,6 +22,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/atomicfile"
 	"github.com/fanout-io/fanout/internal/world"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -246,7 +246,8 @@ func TestDelta_SlowEnds(t *testing.T) {
 	}
 }
 
-// replaceBlob overwrites a blob in the files of a site's embedded registry.
+// replaceBlob replaces a blob in the files of a site's embedded registry. It does so atomically, because an agent drops a
+// blob that it finds with the wrong size.
 func (s *site) replaceBlob(digest string, content []byte) {
 	s.t.Helper()
 	found := false
@@ -255,7 +256,7 @@ func (s *site) replaceBlob(digest string, content []byte) {
 			return nil
 		}
 		found = true
-		return os.WriteFile(path, content, 0o600)
+		return atomicfile.Replace(path, content, 0o600)
 	}))
 	if !found {
 		s.t.Fatalf("%s has no file for %s", s.name, digest)
