@@ -111,6 +111,9 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 
 // Write calls write for the whole blob, and commits it if it has its digest. Otherwise what was written is dropped.
 // deltaSize is for the counts. Write returns how many bytes the link has saved.
+//
+// Dropped content fails its readers, which may end ctx at once. So only the error says what happened: it is ErrCorrupt
+// if the delta did not give the blob.
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.fl
 	w := &pieceWriter{ctx: ctx, fl: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
@@ -124,7 +127,7 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 	case err == nil:
 		r.committed = true
 		return fl.rebuilt(r.Source, deltaSize), nil
-	case ctx.Err() != nil:
+	case ctx.Err() != nil && !errors.Is(err, store.ErrDigestMismatch):
 		fl.countPresent()
 		return 0, context.Cause(ctx)
 	case w.err != nil:
@@ -134,6 +137,9 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 	fl.f.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
 	if w.off > 0 {
 		r.lost = fl.dropContent(err)
+	}
+	if !errors.Is(err, ErrCorrupt) {
+		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return 0, err
 }

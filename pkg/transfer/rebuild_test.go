@@ -43,3 +43,26 @@ func TestRebuild(t *testing.T) {
 		})
 	}
 }
+
+// The readers of a false blob fail, and may end the context before Write returns. That must not hide the false delta.
+func TestRebuild_FalseAndCancelled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChain(t, kbit(8000))
+		b := c.blob(1 << 20)
+		var got error
+		city := newSite(c.fabric, "hq/gx", "gx-a", upstream("hq-a"), func(fc *transfer.FetcherConfig, _ *transfer.ServerConfig) {
+			fc.Rebuild = func(ctx context.Context, r *transfer.Rebuild) error {
+				ctx, cancel := context.WithCancel(ctx)
+				_, got = r.Write(ctx, 100, func(w io.Writer) error {
+					defer cancel()
+					_, err := w.Write(make([]byte, len(b.data)))
+					return err
+				})
+				return nil
+			}
+		})
+		if city.mustFetch(t, b); !errors.Is(got, transfer.ErrCorrupt) {
+			t.Errorf("Write returned %v, want ErrCorrupt", got)
+		}
+	})
+}

@@ -46,7 +46,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 		return nil
 	}
 	result, err := (&attempt{Site: s, Rebuild: r}).run(ctx)
-	if result == resultRebuilt || result != "" && ctx.Err() == nil { // ctx ends as soon as the registry has the layer
+	// ctx ends as soon as the registry has the layer, or its upload has failed on wrong content.
+	if result == resultRebuilt || result == resultFailed || result != "" && ctx.Err() == nil {
 		s.rebuilds.WithLabelValues(result).Inc()
 		s.Logger.Debug("considered a delta", "digest", r.Request.Digest, "result", result)
 	}
@@ -156,7 +157,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 			a.Content.Local.Store.Spool().Evict(a.offer.GetDigest())
 		}
 		return resultRebuilt, nil
-	case ctx.Err() != nil:
+	case ctx.Err() != nil && !errors.Is(err, transfer.ErrCorrupt):
 		return "", context.Cause(ctx)
 	case errors.Is(err, errBehind):
 		return resultNoGain, nil
@@ -188,8 +189,9 @@ func (a *attempt) inTime(ctx context.Context, planned time.Duration, step func(c
 			}
 		}
 	}()
-	if err := step(ctx); err != nil {
-		return cmp.Or(context.Cause(ctx), err)
+	err := step(ctx)
+	if err == nil || errors.Is(err, transfer.ErrCorrupt) {
+		return err
 	}
-	return nil
+	return cmp.Or(context.Cause(ctx), err)
 }
