@@ -15,6 +15,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -80,7 +81,7 @@ func newTrustState(cfg *Config, log *slog.Logger) (*trustState, error) {
 		return nil, err
 	}
 	s := &trustState{cfg: cfg, sent: sent, verified: verified}
-	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), log)
+	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), env.Bound(cfg.Env, markStep), log)
 	data, err := os.ReadFile(s.path())
 	if err != nil {
 		return s, nil // the parent tells it again

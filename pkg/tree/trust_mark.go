@@ -23,6 +23,7 @@ const (
 // before it is applied. So the file is not synced, and without it the mark is zero.
 type verifiedMark struct {
 	path string
+	step uint64 // see markStep
 	log  *slog.Logger
 
 	mu          sync.Mutex
@@ -38,8 +39,8 @@ type markState struct {
 	failures uint64
 }
 
-func (m *verifiedMark) load(path string, log *slog.Logger) {
-	m.path, m.log = path, log
+func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
+	m.path, m.step, m.log = path, uint64(step), log
 	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.now) != nil {
 		m.now = markState{}
 	}
@@ -49,7 +50,7 @@ func (m *verifiedMark) load(path string, log *slog.Logger) {
 // set changes the mark. m.mu is held.
 func (m *verifiedMark) set(to markState) {
 	m.now = to
-	if to.Basis == m.stored.Basis && m.stored.Revision <= to.Revision && to.Revision < m.stored.Revision+markStep {
+	if to.Basis == m.stored.Basis && m.stored.Revision <= to.Revision && to.Revision < m.stored.Revision+m.step {
 		return
 	}
 	data, _ := json.Marshal(to) // a string and a number
