@@ -22,7 +22,7 @@ import (
 // scenario runs a fixed script with the checks of the simulation.
 func scenario(t *testing.T, f func(*sim)) {
 	t.Parallel()
-	simulate(t, 1, "go test ./internal/sim -artifacts -run "+t.Name(), f)
+	simulate(t, 1, "go test ./internal/sim -artifacts -run "+t.Name()+unseeded, f)
 }
 
 // TestHundredGroups_Long runs headquarters, 9 provinces and 90 cities.

@@ -76,8 +76,7 @@ func TestSim(t *testing.T) {
 		runtime.GC() // two collections empty all pools, however many there were before
 		runtime.GC()
 	}
-	repeat := fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS=-sim.patience=%s", seed, *length, *patience)
-	simulate(t, seed, repeat, func(s *sim) {
+	simulate(t, seed, repeatSeed(), func(s *sim) {
 		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
 		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
 		s.start()
@@ -91,6 +90,22 @@ func TestSim(t *testing.T) {
 		s.checkHoldsEnd()
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})
+}
+
+// unseeded follows the command of a run that "make sim" has not started.
+const unseeded = " -count 20 # the order of goroutines differs between runs; add -race if this one had it"
+
+// repeatSeed returns the command that repeats this run of TestSim.
+func repeatSeed() string {
+	flags := fmt.Sprint("-sim.patience=", *patience)
+	if *verbose {
+		flags += " -sim.verbose"
+	}
+	if *logFile == "" {
+		return fmt.Sprintf("go test ./internal/sim -artifacts -run '^TestSim$' -sim.seed=%d -sim.duration=%s %s%s",
+			*onlySeed, *length, flags, unseeded)
+	}
+	return fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS='%s'", *onlySeed, *length, flags)
 }
 
 // simulate calls f with an empty tree in virtual time. If the run fails, it prints what is needed to repeat it.

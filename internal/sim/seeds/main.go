@@ -136,7 +136,11 @@ func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []str
 	for _, file := range files {
 		_ = os.Remove(file)
 	}
-	fmt.Printf("ok    seed %d, hash %.6x\n", seed, sha256.Sum256(first))
+	if p.repeats {
+		fmt.Printf("ok    seed %d, hash %.6x\n", seed, sha256.Sum256(first))
+	} else {
+		fmt.Printf("ok    seed %d, without the overlay: runs are not compared\n", seed)
+	}
 	return nil
 }
 
