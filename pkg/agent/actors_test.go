@@ -187,9 +187,7 @@ func newActors(t *testing.T) *actors {
 		e := f.token(group, site, time.Hour)
 		e.Site.Registry = config.Registry{Type: "oci", URL: embeddedRegistry(t)}
 		file, err := e.Enroll(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		s := &joined{t: t, file: file}
 		s.start()
 		eventually(t, site+" has a root", func() error {
@@ -220,16 +218,12 @@ func newActors(t *testing.T) *actors {
 func (f *actors) push(s *joined) {
 	f.t.Helper()
 	ref, err := name.ParseReference(strings.TrimPrefix(s.Config.Registry.URL, "http://")+"/"+f.image, name.Insecure)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	img, err := random.Image(1024, 1)
 	if err == nil {
 		err = remote.Write(ref, img, via(f.t))
 	}
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 }
 
 // alice returns a client of an agent with alice's certificate.

@@ -35,9 +35,7 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 		return err
 	})
 	deleting.Store(true)
-	if err := hq.Registry.DeleteTag(t.Context(), "app/web", "1"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, hq.Registry.DeleteTag(t.Context(), "app/web", "1"))
 	hq.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the agent sees a tag that shows nothing", func() error {
 		if digest := hq.shown(ref); digest != "" {

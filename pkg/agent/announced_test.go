@@ -76,9 +76,7 @@ func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
 		"target":{"mediaType":%q,"repository":%q,"tag":%q,"digest":%q}}]}`,
 		action, time.Now().UTC().Format(time.RFC3339Nano), registry.MediaTypeOCIIndex, repo, tag, digest)
 	resp, err := httpClient(t).Post("http://"+a.Config.HTTP.Listen+"/hooks/distribution", "application/json", bytes.NewReader([]byte(body)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		t.Fatal(resp.Status)
@@ -126,9 +124,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 	deleted := catalog.Ref{Repository: "app/moved", Tag: "1"}
 	rec, _ := a.Node.Catalog().Get(deleted)
 	reg.lags(deleted.Repository, deleted.Tag, lag{reads, catalog.TagDigest(rec), 0})
-	if err := a.Registry.DeleteTag(t.Context(), deleted.Repository, deleted.Tag); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.Registry.DeleteTag(t.Context(), deleted.Repository, deleted.Tag))
 	announce(t, a, registry.ActionDelete, deleted.Repository, deleted.Tag, "")
 	until(t, "the deletion is noticed", func() bool {
 		rec, _ := a.Node.Catalog().Get(deleted)
@@ -149,9 +145,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 	// A referrer of which only the manifest is announced, by digest.
 	repo := "app/new"
 	var descriptor struct{ Digest string }
-	if err := json.Unmarshal([]byte(c.sign(t, repo, subjectOf(repo), 1)), &descriptor); err != nil {
-		t.Fatal(err)
-	}
+	must(t, json.Unmarshal([]byte(c.sign(t, repo, subjectOf(repo), 1)), &descriptor))
 	reg.lags(repo, descriptor.Digest, lag{reads, "", http.StatusNotFound})
 	announce(t, a, registry.ActionPush, repo, "", descriptor.Digest)
 	referrers(repo, 1)

@@ -36,9 +36,7 @@ func (f *issuing) members() (all [3]*joined) {
 	all[0] = f.hq
 	for i, site := range []string{"hq-b", "hq-c"} {
 		file, err := f.token("hq", site, time.Hour).Enroll(f.t.Context())
-		if err != nil {
-			f.t.Fatal(err)
-		}
+		must(f.t, err)
 		all[i+1] = &joined{t: f.t, file: file}
 		all[i+1].start()
 		if got := all[i+1].Config.Authority.Lifetime; got != f.life {
@@ -77,9 +75,7 @@ func (s *joined) voters(n int) {
 func keyOf(t *testing.T, dir string) []byte {
 	t.Helper()
 	a, err := identity.LoadAuthority(dir, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return a.Key()
 }
 
@@ -109,9 +105,7 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 	}
 	first := keyOf(t, f.ca)
 	for _, s := range all[1:] { // two people at the same time
-		if err := identity.RotateCA(s.Config.Authority.Dir); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.RotateCA(s.Config.Authority.Dir))
 	}
 	var key []byte
 	eventually(t, "all have the same new authority", func() error {
@@ -126,18 +120,14 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 	for _, s := range append(all[:], gd) {
 		s.certified(key, 2)
 	}
-	if err := identity.RetireCA(all[2].Config.Authority.Dir, false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RetireCA(all[2].Config.Authority.Dir, false))
 	for _, s := range append(all[:], gd) {
 		s.certified(key, 1)
 	}
 
 	all[0].stop()
 	for _, dir := range []string{f.ca, all[0].Config.DataDir, filepath.Dir(all[0].file)} {
-		if err := os.RemoveAll(dir); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.RemoveAll(dir))
 	}
 	f.hq = all[1]
 	before := gd.Identity.NotAfter()
@@ -158,21 +148,15 @@ func testAuthorityChangedMeanwhile(t *testing.T) {
 	f := newIssuing(t, 30*time.Second)
 	all := f.members()
 	all[2].stop()
-	if err := identity.RotateCA(f.ca); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RotateCA(f.ca))
 	key := keyOf(t, f.ca)
 	all[0].certified(key, 2)
 	all[1].certified(key, 2)
-	if err := identity.RetireCA(f.ca, false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RetireCA(f.ca, false))
 	all[0].certified(key, 1)
 	all[1].certified(key, 1)
 	now := time.Now()
-	if err := os.Chtimes(filepath.Join(all[2].Config.Authority.Dir, identity.CACertFile), now, now); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Chtimes(filepath.Join(all[2].Config.Authority.Dir, identity.CACertFile), now, now))
 	all[2].start()
 	all[2].issues(key)
 	all[2].certified(key, 1)
@@ -192,9 +176,7 @@ func testAuthorityAllCertificatesEnded(t *testing.T) {
 	for _, s := range sites {
 		s.stop()
 		dir := filepath.Dir(s.file)
-		if err := identity.Issue(f.ca, s.Identity.ID(), identity.IssueOptions{OutDir: dir, TTL: time.Second}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.Issue(f.ca, s.Identity.ID(), identity.IssueOptions{OutDir: dir, TTL: time.Second}))
 		ended = time.Now().Add(time.Second)
 	}
 	eventually(t, "all certificates have ended", func() error {
@@ -219,12 +201,8 @@ func TestAuthority_EndedBeforeMember(t *testing.T) { inWorld(t, testAuthorityEnd
 func testAuthorityEndedBeforeMember(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-b"}, identity.IssueOptions{OutDir: filepath.Dir(file), TTL: time.Nanosecond}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-b"}, identity.IssueOptions{OutDir: filepath.Dir(file), TTL: time.Nanosecond}))
 	second := &joined{t: t, file: file}
 	second.start()
 	second.voters(2)
@@ -254,9 +232,7 @@ func testRenewRemoved(t *testing.T) {
 		})
 	}
 	conn, err := all[2].Peers.Conn(t.Context(), f.hq.Config.Fabric.Listen)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if res, err := joinv1.NewJoinServiceClient(conn).CopyAuthority(t.Context(), &joinv1.CopyAuthorityRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("the authority for a removed member: %v, %v", res, err)
 	}
@@ -268,22 +244,16 @@ func TestDoctor_OneAuthority(t *testing.T) { inWorld(t, testDoctorOneAuthority) 
 func testDoctorOneAuthority(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	whole, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	before := regexp.MustCompile(`authority:\n(  .*\n)+`).ReplaceAll(whole, nil) // as earlier versions wrote it
 	second := &joined{t: t, file: file}
 	for _, tt := range []struct {
 		text       []byte
 		state, fix string
 	}{{before, diagnose.CheckWarn, "set authority.dir at hq-b"}, {whole, diagnose.CheckOK, ""}} {
-		if err := os.WriteFile(file, tt.text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(file, tt.text, 0o600))
 		second.start()
 		eventually(t, "doctor says "+tt.state, func() error {
 			for _, c := range f.hq.doctor.Examine(t.Context()) {
@@ -306,9 +276,7 @@ func testCopyAuthorityOnlyForMembers(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	conn, err := gd.Peers.Conn(t.Context(), f.hq.Config.Fabric.Listen)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	res, err := joinv1.NewJoinServiceClient(conn).CopyAuthority(t.Context(), &joinv1.CopyAuthorityRequest{})
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a province: %v, %v", res, err)
@@ -326,13 +294,9 @@ func testCopyAuthorityOnlyForMembers(t *testing.T) {
 func (f *issuing) asThief() context.Context {
 	f.t.Helper()
 	dir := f.t.TempDir()
-	if err := identity.Issue(f.ca, f.hq.Identity.ID(), identity.IssueOptions{OutDir: dir}); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, identity.Issue(f.ca, f.hq.Identity.ID(), identity.IssueOptions{OutDir: dir}))
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, identity.CertFile), filepath.Join(dir, identity.KeyFile))
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	return peer.NewContext(f.t.Context(), &peer.Peer{Addr: &net.TCPAddr{}, AuthInfo: credentials.TLSInfo{State: tls.ConnectionState{
 		HandshakeComplete: true, PeerCertificates: []*x509.Certificate{pair.Leaf}}}})
 }
@@ -347,14 +311,10 @@ func testRotateLeaked(t *testing.T) {
 	off := f.join("hq/hn", "hn-a")
 	off.stop()
 	thief := f.asThief()
-	if err := identity.RotateCA(f.ca); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RotateCA(f.ca))
 	key := keyOf(t, f.ca)
 	gd.certified(key, 2)
-	if err := identity.RetireCA(f.ca, true); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RetireCA(f.ca, true))
 	if _, err := f.hq.issuer.CopyAuthority(thief, &joinv1.CopyAuthorityRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("who has the old key gets the new one: %v", err)
 	}
@@ -381,15 +341,11 @@ func testRotateLeakedAtOnce(t *testing.T) {
 	f := newIssuing(t, time.Minute)
 	members := f.members()
 	gd := f.join("hq/gd", "gd-a")
-	if err := errors.Join(identity.RotateCA(f.ca), identity.RetireCA(f.ca, true)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(identity.RotateCA(f.ca), identity.RetireCA(f.ca, true)))
 	key := keyOf(t, f.ca)
 	f.hq.certified(key, 1)
 	for _, s := range members[1:] {
-		if err := identity.Issue(f.ca, s.Identity.ID(), identity.IssueOptions{OutDir: filepath.Dir(s.file)}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.Issue(f.ca, s.Identity.ID(), identity.IssueOptions{OutDir: filepath.Dir(s.file)}))
 	}
 	for _, s := range members {
 		s.issues(key)

@@ -74,9 +74,7 @@ func (m *master) hasMarker() {
 func (m *master) raisedMarker() {
 	m.t.Helper()
 	var was history.Counts
-	if err := m.Store.ReadValue(history.MarkerKey, &was); err != nil {
-		m.t.Fatal(err)
-	}
+	must(m.t, m.Store.ReadValue(history.MarkerKey, &was))
 	m.refs.Written.Set()
 	eventually(m.t, "the marker is raised", func() error {
 		var known history.Counts
@@ -351,9 +349,7 @@ func testBaselineWiped(t *testing.T) {
 func deleteMarker(t *testing.T, direct string) {
 	t.Helper()
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err := client.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag("hq-a")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag("hq-a")))
 }
 
 // TestBaseline_EarlierVersion: what an earlier version stored keeps its meaning: a completed first sweep
@@ -368,16 +364,12 @@ func TestBaseline_EarlierVersion(t *testing.T) {
 			c.put(t, "app/web", "new", note("new"))
 			m := newMaster(t, direct, "")
 			s, err := store.Open(store.Config{Dir: filepath.Join(m.cfg.DataDir, "store")})
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			err = s.PutRefState("app/web:old", store.RefState{Base: digest, At: time.Now()})
 			if finished {
 				err = errors.Join(err, s.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))))
 			}
-			if err := errors.Join(err, s.Close()); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(err, s.Close()))
 			m.start().ready()
 			if finished {
 				m.publishes("app/web:new")
@@ -403,9 +395,7 @@ func testBaselineDeletedAndPushedAgain(t *testing.T) {
 	m := newMaster(t, direct, "").start().ready()
 	m.leaves("app/web:old", "app/web:stays")
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err := client.DeleteTag(t.Context(), "app/web", "old"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.DeleteTag(t.Context(), "app/web", "old"))
 	m.leaves("app/web:stays")
 	c.put(t, "app/web", "old", note("old"))
 	m.publishes("app/web:old")
@@ -425,9 +415,7 @@ func testBaselineAwayWithoutAMarker(t *testing.T) {
 	m := newMaster(t, g.url, "").start().ready()
 	m.leaves("app/web:old", "app/web:stays")
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
-	if err := client.DeleteTag(t.Context(), "app/web", "old"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.DeleteTag(t.Context(), "app/web", "old"))
 	m.leaves("app/web:stays")
 	c.put(t, "app/web", "old", note("old"))
 	m.leaves("app/web:old", "app/web:stays")

@@ -22,9 +22,7 @@ func attach(t *testing.T, c treev1.TreeServiceClient, group, site string) (*tree
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	t.Cleanup(cancel)
 	stream, err := c.Attach(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	hello := &treev1.Hello{Group: group, Site: site}
 	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {
@@ -49,9 +47,7 @@ func testCallersOnlySitesAttach(t *testing.T) {
 		}
 	}
 	tunnel, err := s.as(identity.ID{Group: city, User: "bob"}).Tunnel(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := tunnel.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{
 		Hello: &treev1.TunnelHello{Group: city}}}); err != nil && !errors.Is(err, io.EOF) {
 		t.Fatal(err)
@@ -99,9 +95,7 @@ func testCallersOnlyMembersFollow(t *testing.T) {
 		for _, site := range []string{"gd-a", "gd-x", ""} {
 			c := s.as(id)
 			stream, err := c.Follow(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if err := stream.Send(&treev1.FollowRequest{Member: &catalogv1.Member{Site: site}}); err != nil &&
 				!errors.Is(err, io.EOF) {
 				t.Fatal(err)

@@ -38,9 +38,7 @@ func readOnlyRaftLog(t *testing.T, l *live) (restore func()) {
 	t.Helper()
 	path := filepath.Join(l.Config.DataDir, "raft/raft.db")
 	links, err := filepath.Glob("/proc/self/fd/*")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, link := range links {
 		if name, err := os.Readlink(link); err != nil || name != path {
 			continue
@@ -50,13 +48,9 @@ func readOnlyRaftLog(t *testing.T, l *live) (restore func()) {
 			t.Fatal(err)
 		}
 		writable, err := syscall.Dup(fd)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		readOnly, err := syscall.Open(path, syscall.O_RDONLY, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		replace := func(by int) {
 			if err := errors.Join(syscall.Dup3(by, fd, syscall.O_CLOEXEC), syscall.Close(by)); err != nil {
 				t.Error(err)
@@ -132,9 +126,7 @@ func testHoldsLateCatalog(t *testing.T) {
 	leader.must(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
 		Repository: "app/web", Tag: "1", Target: lost.GetTarget(), Site: member.Config.Site, Winner: digests[0], Revision: won.GetRevision(),
 		Reason: "pushed differently"}}}})
-	if err := member.registry.Hold(t.Context(), "app/web", digests[1]); err != nil {
-		t.Fatal(err)
-	}
+	must(t, member.registry.Hold(t.Context(), "app/web", digests[1]))
 	holds := func(ctx context.Context) {
 		t.Helper()
 		if err := member.sweeper.ReleaseHolds(ctx); err != nil {

@@ -26,9 +26,7 @@ func testRollbackCommonImage(t *testing.T) {
 	var ids []string
 	for _, refs := range [][]string{{"prod/web:1", "prod/cache:1"}, {"prod/pay:1", "prod/cache:1"}} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		ids = append(ids, r.GetRollout().GetId())
 		hq.ends(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 	}
@@ -64,9 +62,7 @@ func testRollbackOtherProduct(t *testing.T) {
 		t.Helper()
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs,
 			Release: &catalogv1.ReleaseFile{Name: name, Version: "1", Sha256: strings.Repeat("0", 64)}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		hq.ends(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 		return r.GetRollout().GetId()
 	}

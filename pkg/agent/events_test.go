@@ -15,9 +15,7 @@ func TestEventReasons_InChinese(t *testing.T) {
 		t.Fatalf("only %d reasons are found", len(reasons))
 	}
 	b, err := os.ReadFile(filepath.Join("..", "web", "assets", "reasons.js"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	page := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(?m)^  "([A-Za-z]+)": "([^"]+)",$`).FindAllStringSubmatch(string(b), -1) {
 		if page[m[1]] {

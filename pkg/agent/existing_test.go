@@ -75,9 +75,7 @@ func testExisting(t *testing.T) {
 		t.Errorf("why reports %v", err)
 	}
 	s := &listing{ctx: t.Context()}
-	if err := (&admin.Server{Parts: m.admin, Local: true}).Publish(&adminv1.PublishRequest{Ref: "app/api:1"}, s); err != nil {
-		t.Fatal(err)
-	}
+	must(t, (&admin.Server{Parts: m.admin, Local: true}).Publish(&adminv1.PublishRequest{Ref: "app/api:1"}, s))
 	if refs, err := m.listExisting(); err != nil || !slices.Equal(refs, []string{"app/web:1", "tools/lint:1"}) {
 		t.Errorf("after a publish listed are %v, %v", refs, err)
 	}

@@ -71,9 +71,7 @@ func testFaultsStored(t *testing.T) {
 	if err := push("app/web"); err != nil {
 		t.Errorf("a push that no faulty policy is meant for: %v", err)
 	}
-	if err := apply("releases", "staged", "prod/**"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, apply("releases", "staged", "prod/**"))
 	waitForFault(f, f.hq, "capital letter 'P'", false)
 	if err := push("prod/web"); err != nil {
 		t.Errorf("a push after the correction: %v", err)
@@ -94,9 +92,7 @@ func testFaultsStored(t *testing.T) {
 	waitForFault(f, f.hq, "grants but no bindings", true)
 	waitForFault(f, f.hq, "does not begin with hq", true)
 	wantRefusal(t, setAccess(table("gd/**", "alice")), "such as hq/gd/**")
-	if err := setAccess(table("hq/gd/**", "alice")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, setAccess(table("hq/gd/**", "alice")))
 	wantRefusal(t, setAccess(table("hq/gd/**")), "grants but no bindings")
 	waitForFault(f, f.hq, "grants but no bindings", false)
 	waitForFault(f, f.hq, "no group can match", false)
@@ -114,24 +110,18 @@ func testFaultsConfiguration(t *testing.T) {
 	gd := f.join("hq/gd", "gd-a")
 	gd.stop()
 	text, err := os.ReadFile(gd.file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	withRate := func(rate string) *config.Config {
 		data := fmt.Appendf(nil, "%slimits: {download: %s}\n", text, rate)
 		cfg, err := config.Parse(gd.file, data, os.LookupEnv)
 		if err == nil {
 			err = os.WriteFile(gd.file, data, 0o600)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return cfg
 	}
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = log.Close() })
 	gd.options = append(gd.options, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	faulty := withRate("8MBps")
@@ -148,8 +138,6 @@ func testFaultsConfiguration(t *testing.T) {
 	if got := gd.download.Limit(); got != 1e6 {
 		t.Errorf("the limit is %v bytes per second", got)
 	}
-	if err := gd.Reload(withRate("64Mbps")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gd.Reload(withRate("64Mbps")))
 	waitForFault(f, gd, "8MBps", false)
 }

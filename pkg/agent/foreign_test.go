@@ -38,12 +38,8 @@ func foreign(content []byte) map[string]any {
 func (l *live) putBlob(repo string, content []byte) {
 	l.t.Helper()
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	if err := remote.WriteLayer(r, static.NewLayer(content, "text/plain"), via(l.t)); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
+	must(l.t, remote.WriteLayer(r, static.NewLayer(content, "text/plain"), via(l.t)))
 }
 
 // hasBlob waits until this site's registry has a blob.
@@ -120,9 +116,7 @@ func testForeignLayersSourceAway(t *testing.T) {
 	gd.state("win/a:1", "")
 	p := audit.PurposeOf(gd.recordOf("win/a:1"), image.GetDigest())
 	wants, err := registry.ParsePlatforms([]string{"linux/amd64"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	some := &source.Local{Registry: gd.registry, Checks: gd.Checks, Store: gd.Store, Platforms: wants}
 	if all, part := gd.content.HasWhole(p), some.HasWhole(p); !all || part {
 		t.Errorf("whole: %v; with some platforms: %v", all, part)
@@ -166,9 +160,7 @@ func (l *live) putRaw(repo, tag, mediaType string, manifest map[string]any) stri
 	l.t.Helper()
 	manifest["schemaVersion"], manifest["mediaType"] = 2, mediaType
 	content, err := json.Marshal(manifest)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	digest := registry.DigestOf(content)
 	l.request(http.MethodPut, "/v2/"+repo+"/manifests/"+cmp.Or(tag, digest), mediaType, content)
 	return digest
@@ -179,14 +171,10 @@ func (l *live) request(method, path, contentType string, body []byte) {
 	l.t.Helper()
 	tick(l.t)
 	req, err := http.NewRequestWithContext(l.t.Context(), method, "http://"+l.reg+path, bytes.NewReader(body))
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	req.Header.Set("Content-Type", contentType)
 	resp, err := httpClient(l.t).Do(req)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	defer resp.Body.Close()
 	if resp.StatusCode/100 != 2 {
 		l.t.Fatalf("%s %s: %s", method, path, resp.Status)
@@ -249,9 +237,7 @@ func testPlatformDeleted(t *testing.T) {
 		if site == gd { // its registry sends no notifications
 			s := sweep.New(site.sweeper.Deps)
 			s.Begin(true)
-			if err := s.CheckPlatforms(t.Context(), site.recordOf("app/a:1")); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.CheckPlatforms(t.Context(), site.recordOf("app/a:1")))
 		}
 		eventually(t, site.Config.Site+" has the platform again", func() error {
 			_, err := site.Registry.Resolve(t.Context(), "app/a", platform.GetDigest())

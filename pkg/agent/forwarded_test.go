@@ -35,17 +35,11 @@ func testJoinThroughAForwardedPort(t *testing.T) {
 			return dialer(t)(ctx, c.leadsTo)
 		}
 		file, err := e.Enroll(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		cfg, err := config.Parse(file, text, func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if got := cfg.Fabric; !slices.Equal(got.Parents, c.parents) || !slices.Equal(got.FallbackParents, c.fallback) {
 			t.Errorf("%s has the parents %v and %v, want %v and %v", c.site, got.Parents, got.FallbackParents,
 				c.parents, c.fallback)

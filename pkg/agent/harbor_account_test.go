@@ -32,9 +32,7 @@ func testHarborAccountExpires(t *testing.T) {
 		t.Errorf("afterwards: %+v", c)
 	}
 	h.SetAccount(false, time.Time{})
-	if err := os.Chtimes(m.cfg.Registry.PasswordFile, time.Time{}, time.Now().Add(time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Chtimes(m.cfg.Registry.PasswordFile, time.Time{}, time.Now().Add(time.Second)))
 	if err := m.Registry.Ping(t.Context()); err != nil {
 		t.Errorf("after the repair: %v", err)
 	}

@@ -41,9 +41,7 @@ func testHarborWebhooks(t *testing.T) {
 	h, m := harborMaster(t)
 	h.SetProject("app", harbortest.Project{})
 	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte("hush\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(secret, []byte("hush\n"), 0o600))
 	m.cfg.Webhook.SecretFile, m.cfg.Webhook.URL = secret, "http://"+m.cfg.HTTP.Listen+"/hooks/harbor"
 	m.start().ready()
 	const rights, projects = "registry: rights in Harbor", "webhooks of projects"
@@ -97,9 +95,7 @@ func testHarborWebhooksShadow(t *testing.T) {
 	m.cfg.Mode, m.cfg.Webhook.URL = config.ModeShadow, "http://"+freeAddr(t)+"/hooks/harbor"
 	admin, err := harbor.New(harbor.Config{URL: m.cfg.Registry.URL, Transport: transport(t),
 		Username: harbortest.Administrator, Password: harbortest.AdministratorPassword})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer admin.Close()
 	projects, err := admin.Projects(t.Context())
 	if err != nil || len(projects) == 0 {

@@ -19,9 +19,7 @@ func testManifestsBytesAreNotHeld(t *testing.T) {
 	}
 
 	_, c, err := hq.content.ReadClosure(t.Context(), "app/many", digest)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, m := range c.Manifests {
 		if m.Content != nil || m.Digest == "" {
 			t.Errorf("the closure has %d bytes of manifest %q", len(m.Content), m.Digest)

@@ -68,9 +68,7 @@ func testHoldsCopied(t *testing.T) {
 		t.Helper()
 		for range 2 { // the first one may only note the hold
 			for _, s := range []*live{gd, sz} {
-				if err := s.sweeper.Sweep(t.Context(), true); err != nil {
-					t.Fatal(err)
-				}
+				must(t, s.sweeper.Sweep(t.Context(), true))
 			}
 		}
 	}
@@ -119,9 +117,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	shown := func(repo, tag string) string {
 		t.Helper()
 		digest, err := m.registry.Observe(t.Context(), catalog.Ref{Repository: repo, Tag: tag})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return digest
 	}
 	eventually(t, "the registry has a marker", func() error {
@@ -137,17 +133,13 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	c.put(t, registry.MarkerRepository, other, note("marker"))
 	for _, want := range []string{held, ""} {
 		for range 2 { // the first sweep only notes it
-			if err := m.sweeper.Sweep(t.Context(), true); err != nil {
-				t.Fatal(err)
-			}
+			must(t, m.sweeper.Sweep(t.Context(), true))
 		}
 		if got := shown("app/web", hold); got != want {
 			t.Errorf("the hold shows %q, want %q", got, want)
 		}
 		if want != "" {
-			if err := m.Registry.DeleteTag(t.Context(), registry.MarkerRepository, other); err != nil {
-				t.Fatal(err)
-			}
+			must(t, m.Registry.DeleteTag(t.Context(), registry.MarkerRepository, other))
 		}
 	}
 }

@@ -17,14 +17,10 @@ func testHoldsKeptByRule(t *testing.T) {
 	digest := h.hq.push("team/app:1")
 	h.gd.shows("team/app:1", digest)
 	h.gd.state("team/app:1", "")
-	if err := h.gd.registry.Hold(t.Context(), "team/app", digest); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.gd.registry.Hold(t.Context(), "team/app", digest))
 	release := func(held string, reports int) {
 		t.Helper()
-		if err := h.gd.sweeper.ReleaseHolds(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, h.gd.sweeper.ReleaseHolds(t.Context()))
 		if got := h.harbor.Tag("team/app", local.HoldTag(digest)); got != held {
 			t.Errorf("the hold shows %q, want %q", got, held)
 		}

@@ -61,16 +61,10 @@ func testPublishPartMissing(t *testing.T) {
 	g.lost = true
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	ref, err := name.ParseReference(hq.reg+"/app/a:1", name.Insecure)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	img, err := random.Image(64, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := remote.Write(ref, img, via(t)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, remote.Write(ref, img, via(t)))
 	g.refuses(func(r *http.Request) bool {
 		return r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/manifests/sha256:")
 	})

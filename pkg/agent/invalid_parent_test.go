@@ -145,9 +145,7 @@ func testInvalidParent(t *testing.T, bad *invalidParent, words string) {
 	host := site.host
 	uplink, addr := n.world.Link(n.home.Name, host.Name), host.Addr(9000)
 	l, err := host.Env().Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	bad.serve(t, l)
 	site.settings = strings.Replace(site.settings, "parents: [", fmt.Sprintf("parents: [%q, ", addr), 1)
 	site.start()

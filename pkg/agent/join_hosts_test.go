@@ -31,9 +31,7 @@ func (f *issuing) joinWithHosts(group, site string, hosts ...string) *joined {
 	e := f.token(group, site, time.Minute, hosts...)
 	e.Site.Registry, e.Site.RegistryHosts = config.Registry{Listen: e.Site.Host + ":5000"}, hosts
 	file, err := e.Enroll(f.t.Context())
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	s := &joined{t: f.t, file: file}
 	s.start()
 	s.attached()
@@ -87,13 +85,9 @@ func testRegistryHostsKeepServing(t *testing.T) {
 	serves("after a renewal")
 	for range 2 {
 		before := gd.Identity.Certificate().Leaf.AuthorityKeyId
-		if err := identity.RotateCA(f.ca); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.RotateCA(f.ca))
 		time.Sleep(time.Minute)
-		if err := identity.RetireCA(f.ca, false); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.RetireCA(f.ca, false))
 		until(t, "the site trusts only the new authority", func() bool {
 			return !bytes.Equal(gd.Identity.Certificate().Leaf.AuthorityKeyId, before) && len(gd.Identity.Authorities()) == 1
 		})
@@ -152,9 +146,7 @@ func testJoinUser(t *testing.T) {
 		e := &enroll.Enrollment{Token: enroll.NewToken(), Dial: dialer(t)}
 		r, err := f.server().CreateToken(t.Context(), &adminv1.CreateTokenRequest{User: "ci", Key: e.Token.Key(),
 			Valid: durationpb.New(time.Minute), CertificateLifetime: durationpb.New(48 * time.Hour)})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		e.Addresses, e.Authorities = r.GetAddresses(), r.GetAuthorities()
 		return e
 	}

@@ -56,23 +56,15 @@ const allowedCheck = "https://metrics.example.com"
 func newIssuing(t *testing.T, life time.Duration) *issuing {
 	t.Helper()
 	f := &issuing{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life}
-	if err := identity.InitCA(f.ca, "example.com"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.InitCA(f.ca, "example.com"))
 	site := enroll.Site{Dir: t.TempDir(), DataDir: t.TempDir(), Group: "hq", Name: "hq-a", TrustDomain: "example.com",
 		Host: newHost(t), Registry: config.Registry{Type: "none"}, Authority: f.ca}
-	if err := identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-a"}, identity.IssueOptions{OutDir: site.Dir, TTL: life}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-a"}, identity.IssueOptions{OutDir: site.Dir, TTL: life}))
 	text, err := site.Config()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	text = bytes.Replace(text, []byte("checks: []"), []byte("checks: ["+allowedCheck+"]"), 1)
 	file := filepath.Join(site.Dir, enroll.ConfigFile)
-	if err := os.WriteFile(file, text, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, text, 0o600))
 	f.limit(file)
 	f.hq = &joined{t: t, file: file}
 	f.hq.start()
@@ -87,22 +79,16 @@ func (f *issuing) limit(file string) {
 		text = bytes.Replace(text, []byte("authority:\n"), fmt.Appendf(nil, "authority:\n  lifetime: %s\n", f.life), 1)
 		err = os.WriteFile(file, text, 0o600)
 	}
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 }
 
 // start runs the agent of a configuration until the test ends or stop is called.
 func (s *joined) start() {
 	s.t.Helper()
 	text, err := os.ReadFile(s.file)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	cfg, err := config.Parse(s.file, text, func(string) (string, bool) { return "", false })
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	s.Agent = newAgent(s.t, cfg, s.options...)
 	s.stop = run(s.t, s.Agent)
 }
@@ -182,9 +168,7 @@ func testJoinHeadquarters(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	for group, want := range map[string]string{"hq": "checks: ['" + allowedCheck + "']", "hq/gd": "parents:"} {
 		file, err := f.token(group, "new", time.Hour).Enroll(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		text, err := os.ReadFile(file)
 		if err != nil || !strings.Contains(string(text), want) || strings.Contains(string(text), "checks") != (group == "hq") {
 			t.Errorf("%s: %v\n%s", group, err, text)
@@ -203,9 +187,7 @@ func testJoinRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := *good // the same machine, after the answer was lost
-	if err := os.Remove(filepath.Join(good.Site.Dir, enroll.ConfigFile)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(filepath.Join(good.Site.Dir, enroll.ConfigFile)))
 	if _, err := again.Enroll(t.Context()); err != nil {
 		t.Errorf("the same key again: %v", err)
 	}
@@ -312,23 +294,17 @@ func testRevoke(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	dir := t.TempDir()
-	if err := identity.Issue(f.ca, identity.ID{User: "alice"}, identity.IssueOptions{OutDir: dir}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.Issue(f.ca, identity.ID{User: "alice"}, identity.IssueOptions{OutDir: dir}))
 	alice, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile), Key: filepath.Join(dir, identity.KeyFile),
 		CA: filepath.Join(dir, identity.CACertFile)}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, s := range []*joined{f.hq, gd} {
 		conn := dialGRPC(t, s.Config.Fabric.Listen, alice.ClientTLS(nil))
 		stream, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{Service: "live"})
 		if err == nil {
 			_, err = stream.Recv()
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer func() {
 			if _, err := stream.Recv(); err == nil {
 				t.Errorf("the stream of a revoked user at %s is open", s.Config.Site)
@@ -365,9 +341,7 @@ func testRevoke(t *testing.T) {
 		t.Errorf("a revoked site renews its certificate: %v", err)
 	}
 	file, err := f.token("hq/gd", "gd-a", time.Hour).Enroll(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	old := gd.Config.DataDir
 	gd.stop()
 	again := &joined{t: t, file: file}
@@ -390,13 +364,9 @@ func testRotate(t *testing.T) {
 	gd := f.join("hq/gd", "gd-a")
 	off := f.join("hq/hn", "hn-a")
 	off.stop()
-	if err := identity.RotateCA(f.ca); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RotateCA(f.ca))
 	next, err := identity.LoadAuthority(f.ca, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	changed := func(s *joined, trusted int) {
 		t.Helper()
 		eventually(t, s.Config.Site+" has changed to the new authority", func() error {
@@ -414,9 +384,7 @@ func testRotate(t *testing.T) {
 		t.Errorf("the log of calls has no new authority: %v", err)
 	}
 	changed(gd, 2)
-	if err := identity.RetireCA(f.ca, false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.RetireCA(f.ca, false))
 	changed(f.hq, 1)
 	changed(gd, 1)
 	off.start()
@@ -439,22 +407,14 @@ func testRenewJoinedUnseen(t *testing.T) {
 	})
 	hn.stop()
 	ca, err := identity.LoadAuthority(f.ca, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for issued, want := range map[time.Duration]codes.Code{0: codes.OK, -time.Hour: codes.Unavailable} {
 		key, err := ecdsa.GenerateKey(elliptic.P256(), crand.Reader)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		chain, err := ca.Issue(identity.ID{Group: "hq/hn", Site: "hn-b"}, key.Public(), time.Now().Add(issued), 2*time.Hour)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		req, err := enroll.NewRenewal(tls.Certificate{Certificate: enroll.EncodeChain(chain), PrivateKey: key, Leaf: chain[0]})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if _, err := f.hq.issuer.Renew(t.Context(), req); status.Code(err) != want {
 			t.Errorf("a certificate issued %s ago is renewed: %v, want %s", -issued, err, want)
 		}

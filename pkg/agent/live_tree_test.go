@@ -142,20 +142,12 @@ func (l *live) push(ref string) string {
 	l.t.Helper()
 	tick(l.t)
 	img, err := random.Image(4096, 3)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	r, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	if err := remote.Write(r, img, via(l.t)); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
+	must(l.t, remote.Write(r, img, via(l.t)))
 	d, err := img.Digest()
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	if l.Embedded == nil {
 		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
@@ -174,9 +166,7 @@ func at(ref string) catalog.Ref {
 func (l *live) shown(ref string) string {
 	l.t.Helper()
 	d, err := l.observed(ref)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	return d
 }
 
@@ -245,17 +235,13 @@ func (l *live) do(c *catalogv1.Change) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	results, err := l.Node.Propose(ctx, "user/test", c)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	return results[0].Err
 }
 
 func (l *live) must(c *catalogv1.Change) {
 	l.t.Helper()
-	if err := l.do(c); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, l.do(c))
 }
 
 func (l *live) stage(patterns ...string) {

@@ -26,9 +26,7 @@ import (
 func (s *secured) bearer() *grpc.ClientConn {
 	s.t.Helper()
 	conf, err := identity.LoginClientTLS(s.Config.TLS.CA, "example.com", login.Protocol, nil)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	return dialGRPC(s.t, s.Config.Fabric.Listen, conf)
 }
 
@@ -108,9 +106,7 @@ func testLoginsStrict(t *testing.T) {
 		t.Errorf("an agent without oidc: %v", err)
 	}
 	silent, err := dialTLS(t, open.Config.Fabric.Listen, login.Protocol)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer silent.Close()
 	expectEnd(t, "a silent login", silent)
 }

@@ -53,9 +53,7 @@ func (l *live) putIndex(ref string, n, size int) (digest string, total int) {
 	l.t.Helper()
 	repo := at(ref).Repository
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	index := map[string]any{"schemaVersion": 2, "mediaType": registry.MediaTypeOCIIndex}
 	var children []any
 	for i := range n {
@@ -66,12 +64,8 @@ func (l *live) putIndex(ref string, n, size int) (digest string, total int) {
 	}
 	index["manifests"] = children
 	content, err := json.Marshal(index)
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	if err := remote.Put(r.Tag(at(ref).Tag), rawIndex(content), via(l.t)); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
+	must(l.t, remote.Put(r.Tag(at(ref).Tag), rawIndex(content), via(l.t)))
 	return registry.DigestOf(content), total + len(content)
 }
 

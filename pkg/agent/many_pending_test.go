@@ -64,9 +64,7 @@ func testManyPending(t *testing.T) {
 		t.Errorf("the oldest ref: %v", s)
 	}
 	all := &sent[adminv1.PendingResponse]{ctx: t.Context()}
-	if err := (&admin.Server{Parts: hq.admin, Local: true}).Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all); err != nil {
-		t.Fatal(err)
-	}
+	must(t, (&admin.Server{Parts: hq.admin, Local: true}).Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all))
 	var refs []*adminv1.PendingAtSite
 	for _, r := range all.all {
 		refs = append(refs, r.GetRefs()...)

@@ -30,9 +30,7 @@ func testMarkerDistributionCollects(t *testing.T) {
 	})
 	driver := filesystem.New(filesystem.DriverParameters{RootDirectory: filepath.Join(hq.Config.Registry.Data, "data"), MaxThreads: 100})
 	all, err := storage.NewRegistry(t.Context(), driver)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := storage.MarkAndSweep(t.Context(), driver, all, storage.GCOpts{DryRun: true, Quiet: true}); err != nil {
 		t.Error(err)
 	}
@@ -49,18 +47,12 @@ func testMarkerEarlierForm(t *testing.T) {
 	m.stop()
 	tag := history.MarkerTag(m.cfg.Site)
 	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+registry.MarkerRepository+":"+tag, name.Insecure)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	read := func() (img v1.Image, counter string) {
 		img, err := remote.Image(ref, via(t))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		manifest, err := img.Manifest()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return img, manifest.Annotations["io.fanout.counter"]
 	}
 	_, counter := read()
@@ -72,9 +64,7 @@ func testMarkerEarlierForm(t *testing.T) {
 	earlier := registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Content: fmt.Appendf(nil,
 		`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},`+
 			`"layers":[],"annotations":{"io.fanout.counter":%q}}`, registry.MediaTypeOCIManifest, empty, counter)}
-	if err := client.PutManifest(t.Context(), registry.MarkerRepository, tag, earlier); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.PutManifest(t.Context(), registry.MarkerRepository, tag, earlier))
 	m.start().ready()
 	eventually(t, "the marker is an ordinary image", func() error {
 		img, now := read()

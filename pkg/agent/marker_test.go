@@ -44,23 +44,13 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	})
 
 	img, err := random.Image(4096, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ref, err := name.ParseReference(hq.reg+"/app/web:1", name.Insecure)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	digest, err := img.Digest()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site)); err != nil {
-		t.Fatal(err)
-	}
-	if err := remote.Write(ref, img, via(t)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site)))
+	must(t, remote.Write(ref, img, via(t)))
 	hq.notice(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),
 	})

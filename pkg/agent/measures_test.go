@@ -31,9 +31,7 @@ func quietSite(t *testing.T) *config.Config {
 	text := "site: hq-a\ngroup: hq\ndataDir: " + t.TempDir() + "\nraft: {listen: '" + raft + "', members: {hq-a: '" + raft + "'}}\n" +
 		"fabric: {listen: '" + agenttest.FreeAddr() + "'}\nhttp: {listen: '" + agenttest.FreeAddr() + "'}\nregistry: {type: embedded, listen: '127.0.0.1:0'}\n"
 	cfg, err := config.Parse("test.yaml", []byte(text), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return cfg
 }
 
@@ -41,9 +39,7 @@ func quietSite(t *testing.T) *config.Config {
 func describedMetrics(t *testing.T) (*Agent, []string) {
 	t.Helper()
 	a, err := New(quietSite(t), Options{Version: "test"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = a.Close() })
 	ch := make(chan *prometheus.Desc)
 	go func() { a.Metrics.Describe(ch); close(ch) }()
@@ -57,9 +53,7 @@ func describedMetrics(t *testing.T) (*Agent, []string) {
 		t.Fatalf("only %q", names)
 	}
 	problems, err := testutil.GatherAndLint(a.Metrics)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, p := range problems {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}
@@ -82,9 +76,7 @@ func TestMetrics(t *testing.T) {
 	}
 	for _, file := range []string{"deploy/prometheus/fanout.rules.yml", "deploy/grafana/fanout.json"} {
 		text, err := os.ReadFile(filepath.Join("..", "..", file))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		used := metricName.FindAllString(string(text), -1)
 		if len(used) < 5 {
 			t.Errorf("%s uses only %q", file, used)
@@ -117,9 +109,7 @@ var increases = regexp.MustCompile(`increase\((fanout_\w+)(\{[^}]*\})?\[`)
 func hasSeries(t *testing.T, a *Agent, name, selector string) bool {
 	t.Helper()
 	families, err := a.Metrics.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			has := f.GetName() == name
@@ -139,9 +129,7 @@ func hasSeries(t *testing.T, a *Agent, name, selector string) bool {
 func metricsOnPage(t *testing.T, page string) []string {
 	t.Helper()
 	f, err := os.Open(filepath.Join("..", "..", "docs", page))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
 	var names []string
 	for s := bufio.NewScanner(f); s.Scan(); {
@@ -159,9 +147,7 @@ func TestMetrics_LastSuccessOutlivesARestart(t *testing.T) {
 	last := func(a *Agent) float64 {
 		t.Helper()
 		families, err := a.Metrics.Gather()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		for _, f := range families {
 			if f.GetName() == "fanout_delivery_last_success_timestamp_seconds" {
 				return f.GetMetric()[0].GetGauge().GetValue()
@@ -172,20 +158,14 @@ func TestMetrics_LastSuccessOutlivesARestart(t *testing.T) {
 	}
 	at := time.Date(2026, 11, 24, 8, 0, 0, 0, time.UTC)
 	a, err := New(cfg, Options{Version: "test"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if got := last(a); got != 0 {
 		t.Errorf("at first: %f", got)
 	}
 	for i, when := range []time.Time{at.Add(-time.Hour), at, at.Add(-time.Minute)} {
-		if err := a.Store.PutRefState(fmt.Sprintf("app/web:%d", i), store.RefState{Base: "sha256:aa", Receipt: &store.Receipt{Digest: "sha256:aa", At: when}}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, a.Store.PutRefState(fmt.Sprintf("app/web:%d", i), store.RefState{Base: "sha256:aa", Receipt: &store.Receipt{Digest: "sha256:aa", At: when}}))
 	}
-	if err := a.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.Close())
 	if a, err = New(cfg, Options{Version: "test"}); err != nil {
 		t.Fatal(err)
 	}

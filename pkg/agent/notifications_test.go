@@ -81,9 +81,7 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 	r := m.Node.Catalog().Rollout("r1")
 	if archived {
 		packed, err := catalog.Archive(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
 	}
 	m.stop()

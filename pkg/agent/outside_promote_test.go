@@ -402,9 +402,7 @@ spec:
 			return err
 		})
 	}
-	if err := changing.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, changing.Wait())
 	policies, err = c.Policies(ctx, &adminv1.PoliciesRequest{})
 	for _, p := range policies.GetPolicies() {
 		if !strings.HasSuffix(p.GetName(), "-2") {
@@ -429,9 +427,7 @@ spec:
 
 	plan := []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec:\n  waves:\n  - {name: all, groups: ['**'], gates: {before: [{approval: {}}]}}\n")
 	started, err := c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}, As: "stable", Plan: plan})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id := started.GetRollout().GetId()
 	_, err = c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}, As: "stable", DryRun: true})
 	isCode(t, "a second promotion of the same ref", err, codes.FailedPrecondition)

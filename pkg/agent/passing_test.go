@@ -16,9 +16,7 @@ import (
 func (l *live) sum(name, value string) (sum int64) {
 	l.t.Helper()
 	families, err := l.Metrics.Gather()
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name && (value == "" || m.GetLabel()[0].GetValue() == value) {

@@ -71,9 +71,7 @@ func testPromoteFix(t *testing.T) {
 		}
 	}
 	fixed, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/api:2"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	hq.ends(fixed.GetRollout().GetId(), catalog.RolloutSucceeded)
 	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
 		Name: "releases", Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, RolledBack: catalog.RolledBackRefuse}}}}})
@@ -136,9 +134,7 @@ func testPromoteRefusedByGate(t *testing.T) {
 		req := &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, Plan: []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec:\n  waves:\n" +
 			"  - {name: first, groups: [hq], onFailure: abort, gates: {" + when + ": [approval: {}]}}\n  - {name: all, groups: ['**']}\n")}
 		r, err := s.StartRollout(t.Context(), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		id := r.GetRollout().GetId()
 		eventually(t, "it waits for the approval", func() error {
 			if r := hq.Node.Catalog().Rollout(id); r.GetPhase() != catalog.RolloutAwaitingApproval {
@@ -223,9 +219,7 @@ func testPromoteUnchanged(t *testing.T) {
 	start := func(refs ...string) *adminv1.StartRolloutResponse {
 		t.Helper()
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		hq.ends(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 		return r
 	}
@@ -266,9 +260,7 @@ func testPromoteVersionsWithoutLabels(t *testing.T) {
 	}
 	as := func(r *adminv1.StartRolloutRequest) { r.As = "live" }
 	first, err := hq.apply("2.4.1", "1", as)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	hq.steer(first.GetRollout().GetId(), catalog.SteerApprove)
 	hq.ends(first.GetRollout().GetId(), catalog.RolloutSucceeded)
 	r, err := hq.apply("2.4.0", "0", func(r *adminv1.StartRolloutRequest) { as(r); r.DryRun = true })

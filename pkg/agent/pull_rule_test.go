@@ -70,9 +70,7 @@ func testManyRefusedImages(t *testing.T) {
 	}
 	h.SetProject("team", harbortest.Project{Vulnerable: []string{"*"}, Metadata: map[string]string{"prevent_vul": "true"}})
 	a.sweeper.Changes.RereadEvery = 1
-	if err := a.sweeper.Sweep(t.Context(), false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.sweeper.Sweep(t.Context(), false))
 	failed(images)
 	time.Sleep(30 * time.Second)
 	h.Requests()

@@ -92,9 +92,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 		return err
 	}
 	busy := work.Key{Repository: "app/new", Tag: "1"}
-	if err := m.Queue.Take(t.Context(), busy); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.Queue.Take(t.Context(), busy))
 	c.put(t, "app/new", "1", note("new"))
 	var all sync.WaitGroup
 	for name, ask := range map[string]func() error{"where": where, "why": why} {

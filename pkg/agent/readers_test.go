@@ -32,9 +32,7 @@ type reader struct {
 
 func (s *secured) reader() reader {
 	jar, err := cookiejar.New(nil)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	s.t.Cleanup(transport.CloseIdleConnections)
 	return reader{&http.Client{Jar: jar, Transport: transport}, s.t, "https://" + s.Config.HTTP.Listen}
@@ -43,21 +41,15 @@ func (s *secured) reader() reader {
 func (r reader) do(method, path, origin string) (int, string) {
 	r.t.Helper()
 	req, err := http.NewRequestWithContext(r.t.Context(), method, r.url+path, nil)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, err)
 	if origin != "" {
 		req.Header.Set("Origin", origin)
 	}
 	resp, err := r.Do(req)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, err)
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, err)
 	return resp.StatusCode, string(body)
 }
 

@@ -126,9 +126,7 @@ func TestReady_CertificateEnded(t *testing.T) { inWorld(t, testReadyCertificateE
 
 func testReadyCertificateEnded(t *testing.T) {
 	ca := t.TempDir()
-	if err := identity.InitCA(ca, "example.com"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.InitCA(ca, "example.com"))
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
 	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
 	secured := &Agent{health: new(report.Health), Config: hq.Config, Identity: src, Node: hq.Node, Checks: local.NewChecks()}

@@ -92,9 +92,7 @@ func testBadReferrerInTheCatalog(t *testing.T) {
 	img := hq.putArtifact(repo, "", nil, right([]byte("an image")))
 	get := func(digest string) *catalogv1.Descriptor {
 		m, err := hq.Registry.Manifest(t.Context(), repo, digest)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return &catalogv1.Descriptor{MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content))}
 	}
 	var all []*catalogv1.Descriptor
@@ -119,9 +117,7 @@ func testReferrersAfterPromotion(t *testing.T) {
 	gd.shows("stage/app:1", hq.putArtifact("stage/app", "1", nil, right([]byte("a newer image"))).GetDigest())
 	s := &admin.Server{Parts: hq.admin, Local: true}
 	first, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"stage/app:1@" + img.GetDigest()}, To: "prod/app", As: "live"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	gd.shows("prod/app:live", img.GetDigest())
 	signature := hq.refer("stage/app", img, right([]byte("a signature")))
 	gd.lists("prod/app", img.GetDigest(), signature)
@@ -133,9 +129,7 @@ func testReferrersAfterPromotion(t *testing.T) {
 	}
 	if r := hq.Node.Catalog().Rollout(first.GetRollout().GetId()); r != nil { // else the root was faster
 		packed, err := catalog.Archive(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
 	}
 	gd.lists("prod/app", img.GetDigest(), signature, hq.refer("stage/app", img, right([]byte("a later signature"))))
@@ -185,15 +179,11 @@ func testFindReferrersRoom(t *testing.T) {
 	}
 	slices.Sort(good)
 	_, closure, err := hq.content.ReadClosure(t.Context(), repo, img.GetDigest())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	known := []*catalogv1.Descriptor{{Digest: good[5]}}
 	for room, want := range map[int][]string{0: good[5:], 2: {good[0], good[1], good[5]}, 5: good, 9: good} {
 		here, err := hq.publisher.FindReferrers(t.Context(), at(repo+":1"), closure.Manifests, known, room)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		var got []string
 		for _, d := range here.Found {
 			got = append(got, d.GetDigest())

@@ -26,16 +26,10 @@ func TestRegistryAccess(t *testing.T) { inWorld(t, testRegistryAccess) }
 func testRegistryAccess(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, users := filepath.Join(dir, "ca"), filepath.Join(dir, "cert"), filepath.Join(dir, "users")
-	if err := identity.InitCA(ca, "example.com"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.InitCA(ca, "example.com"))
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(users, []byte("alice:"+string(hash)), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, os.WriteFile(users, []byte("alice:"+string(hash)), 0o600))
 	gates := map[string]*gate{}
 	var ips []net.IP
 	for group, auth := range map[string]string{"hq": "htpasswd: " + users, "hq/gd": "anonymousPull: true"} {
@@ -46,13 +40,9 @@ func testRegistryAccess(t *testing.T) {
 			"{type: embedded, listen: %q, tls: {cert: %s, key: %s}, auth: {%s}}",
 			addr, filepath.Join(cert, identity.CertFile), filepath.Join(cert, identity.KeyFile), auth)}
 	}
-	if err := identity.Issue(ca, identity.ID{User: "server"}, identity.IssueOptions{OutDir: cert, IPs: ips}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.Issue(ca, identity.ID{User: "server"}, identity.IssueOptions{OutDir: cert, IPs: ips}))
 	pem, err := os.ReadFile(filepath.Join(cert, identity.CACertFile))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(pem)
 	client := transport(t)
@@ -61,15 +51,11 @@ func testRegistryAccess(t *testing.T) {
 	sites := runTree(t, gates, "hq", "hq/gd")
 	ref := func(group string) name.Reference {
 		r, err := name.ParseReference(sites[group].reg + "/app/web:1")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return r
 	}
 	img, err := random.Image(4096, 3)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := remote.Write(ref("hq"), img, remote.WithTransport(client)); err == nil {
 		t.Error("a push without a login is accepted")
 	}

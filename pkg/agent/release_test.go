@@ -39,17 +39,13 @@ func (l *live) built(ref, version string, created time.Time) string {
 	if err == nil {
 		img, err = mutate.CreatedAt(img, v1.Time{Time: created})
 	}
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
 	if err == nil {
 		err = remote.Write(to, img, via(l.t))
 	}
 	digest, digestErr := img.Digest()
-	if err := errors.Join(err, digestErr); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, errors.Join(err, digestErr))
 	eventually(l.t, ref+" is published", func() error {
 		if rec, _ := l.Node.Catalog().Get(at(ref)); catalog.ShownBy(rec, l.Config.Group) != digest.String() {
 			return fmt.Errorf("the catalog has %v", rec)
@@ -184,9 +180,7 @@ func testRolloutArchived(t *testing.T) {
 	}
 	second := hq.Node.Catalog().Rollout("r2")
 	packed, err := catalog.Archive(second)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
 	for verb, want := range map[string]string{
 		catalog.SteerRollback: "promote what was shown before instead: app/web:live@" + second.GetGroups()[0].GetBefore()[0],
@@ -217,9 +211,7 @@ func testReleaseOtherVersion(t *testing.T) {
 		hq.built(ref, "", time.Time{})
 	}
 	first, err := hq.apply("1.0.0", "1", func(r *adminv1.StartRolloutRequest) { r.StoredPlan = "half" })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id := first.GetRollout().GetId()
 	eventually(t, "the group has the first version", func() error {
 		if p := hq.Node.Catalog().Rollout(id).GetPhase(); p != catalog.RolloutAwaitingApproval {
@@ -230,9 +222,7 @@ func testReleaseOtherVersion(t *testing.T) {
 	look := func(version, sum string) *adminv1.StartRolloutResponse {
 		t.Helper()
 		r, err := hq.apply(version, sum, func(r *adminv1.StartRolloutRequest) { r.DryRun, r.Supersede = true, true })
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return r
 	}
 	if own := look("1.0.0", "1"); !own.GetExisting() || len(own.GetSuperseded())+len(own.GetWarnings()) > 0 {
@@ -267,9 +257,7 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 		version := fmt.Sprintf("2.4.%d", i)
 		hq.built("app/web:"+version, "", time.Time{})
 		r, err := hq.apply(version, fmt.Sprint(i), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		id := r.GetRollout().GetId()
 		hq.steer(id, catalog.SteerApprove)
 		hq.ends(id, catalog.RolloutSucceeded)
@@ -321,9 +309,7 @@ func testReleaseOfOthers(t *testing.T) {
 	}
 	both := func(r *adminv1.StartRolloutRequest) { r.Refs = []string{"app/web:1.0.0", "base/os:1.0.0"} }
 	first, err := hq.apply("1.0.0", "1", both)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if _, err := hq.s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
 		{Role: "admin", Users: []string{"local", "oidc:alice"}}, {Role: "publisher", Users: []string{"oidc:ci"}, Repositories: []string{"app/**"}}}}}); err != nil {
 		t.Fatal(err)
@@ -368,9 +354,7 @@ func testReleaseOtherNotes(t *testing.T) {
 	for _, sum := range []string{"0", "1"} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"},
 			Release: &catalogv1.ReleaseFile{Name: "shop", Version: "1", Sha256: strings.Repeat(sum, 64), Notes: sum}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		ids = append(ids, r.GetRollout().GetId())
 		hq.ends(ids[len(ids)-1], catalog.RolloutSucceeded)
 		again, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, Again: true,

@@ -32,9 +32,7 @@ func testRestartRegistryLostImages(t *testing.T) {
 	hq.reportsAt("app/web:1", m.cfg.Site, "delivered")
 	m.stop()
 	client := registryClient(t, registry.Config{URL: direct})
-	if err := client.DeleteTag(t.Context(), "app/web", "1"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.DeleteTag(t.Context(), "app/web", "1"))
 
 	answer := make(chan struct{})
 	g.refuses(func(r *http.Request) bool {
@@ -82,9 +80,7 @@ func testRestartBeforeReplay(t *testing.T) {
 		}
 	}
 	families, err := a.Metrics.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, f := range families {
 		if f.GetName() == "fanout_conflicts" || f.GetName() == "fanout_deletions_held" {
 			t.Errorf("it reports %v", f)

@@ -34,14 +34,10 @@ func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
 func (f *issuing) connOf(name string, s *joined) grpc.ClientConnInterface {
 	f.t.Helper()
 	dir := f.t.TempDir()
-	if err := identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}))
 	src, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile),
 		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}, nil)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	return dialGRPC(f.t, s.Config.Fabric.Listen, src.ClientTLS(nil))
 }
 
@@ -148,9 +144,7 @@ func testApprovalGivenAgain(t *testing.T) {
 	hq.push("prod/web:1")
 	r, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, As: "live",
 		Plan: planOf("{name: one, groups: [hq], soak: 1h, gates: {before: [approval: {}]}}")})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id := r.GetRollout().GetId()
 	steer := func(person, verb string) error {
 		req := &adminv1.SteerRolloutRequest{Id: id, Verb: verb}
@@ -159,17 +153,13 @@ func testApprovalGivenAgain(t *testing.T) {
 			func(ctx context.Context, _ any) (any, error) { return s.SteerRollout(ctx, req) })
 		return err
 	}
-	if err := steer("carol", catalog.SteerApprove); err != nil {
-		t.Fatal(err)
-	}
+	must(t, steer("carol", catalog.SteerApprove))
 	setRoles(t, s, role("approver", "oidc:dave"), role("publisher", "oidc:paul"))
 	hq.reaches(id, catalog.RolloutPaused)
 	if err := steer("paul", catalog.SteerResume); err == nil || !strings.Contains(err.Error(), "needs a new approval") {
 		t.Errorf("a publisher resumes: %v", err)
 	}
-	if err := steer("dave", catalog.SteerApprove); err != nil {
-		t.Fatal(err)
-	}
+	must(t, steer("dave", catalog.SteerApprove))
 	hq.reaches(id, catalog.RolloutSoaking)
 }
 

@@ -37,18 +37,14 @@ type province struct {
 
 func (p *province) report(b *testing.B, u *treev1.HealthUpdate) {
 	b.Helper()
-	if err := p.stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: u}}); err != nil {
-		b.Fatal(err)
-	}
+	must(b, p.stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: u}}))
 }
 
 // attachProvinces attaches the provinces, each with its cities.
 func attachProvinces(b *testing.B, ctx context.Context, hq *live) (out []*province) {
 	b.Helper()
 	conn, err := grpc.NewClient(hq.Config.Fabric.Advertise, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		b.Fatal(err)
-	}
+	must(b, err)
 	b.Cleanup(func() { _ = conn.Close() })
 	at := hq.Node.Catalog().Position()
 	for i := range benchProvinces {
@@ -58,9 +54,7 @@ func attachProvinces(b *testing.B, ctx context.Context, hq *live) (out []*provin
 		}
 		hello := &treev1.Hello{Group: p.path, Site: fmt.Sprintf("p%02d", i),
 			Demand: &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}}
-		if err := p.stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil {
-			b.Fatal(err)
-		}
+		must(b, p.stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}))
 		go func() {
 			for {
 				if _, err := p.stream.Recv(); err != nil {

@@ -29,9 +29,7 @@ func runSecured(t *testing.T, change ...func(*config.Config)) *secured {
 func runSecuredAs(t *testing.T, id identity.ID, change ...func(*config.Config)) *secured {
 	t.Helper()
 	s := &secured{t: t, ca: t.TempDir()}
-	if err := identity.InitCA(s.ca, "example.com"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.InitCA(s.ca, "example.com"))
 	files := s.issue(id)
 	pair := fmt.Sprintf("cert: %s, key: %s", files.Cert, files.Key)
 	sp := spec{name: id.Site, group: id.Group, extra: witness + "tls: {" + pair + ", ca: " + files.CA + ", trustDomain: example.com}\n"}
@@ -59,9 +57,7 @@ func runSecuredAs(t *testing.T, id identity.ID, change ...func(*config.Config)) 
 func (s *secured) issue(id identity.ID) identity.Files {
 	s.t.Helper()
 	dir := s.t.TempDir()
-	if err := identity.Issue(s.ca, id, identity.IssueOptions{OutDir: dir}); err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, identity.Issue(s.ca, id, identity.IssueOptions{OutDir: dir}))
 	return identity.Files{Cert: filepath.Join(dir, identity.CertFile), Key: filepath.Join(dir, identity.KeyFile),
 		CA: filepath.Join(dir, identity.CACertFile)}
 }
@@ -70,8 +66,6 @@ func (s *secured) issue(id identity.ID) identity.Files {
 func (s *secured) as(id identity.ID) treev1.TreeServiceClient {
 	s.t.Helper()
 	src, err := identity.Load(s.issue(id), nil)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	return treev1.NewTreeServiceClient(dialGRPC(s.t, s.Config.Fabric.Listen, src.ClientTLS(nil)))
 }

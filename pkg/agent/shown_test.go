@@ -20,14 +20,10 @@ func TestWhere_AsksTheSites(t *testing.T) { inWorld(t, testWhereAsksTheSites) }
 
 func testWhereAsksTheSites(t *testing.T) {
 	ca := t.TempDir()
-	if err := identity.InitCA(ca, "example.com"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, identity.InitCA(ca, "example.com"))
 	tls := func(group, site string) string {
 		dir := t.TempDir()
-		if err := identity.Issue(ca, identity.ID{Group: group, Site: site}, identity.IssueOptions{OutDir: dir}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, identity.Issue(ca, identity.ID{Group: group, Site: site}, identity.IssueOptions{OutDir: dir}))
 		return fmt.Sprintf("tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n", dir)
 	}
 	g := newGate(t, embeddedRegistry(t))
@@ -71,15 +67,9 @@ func testWhereAsksTheSites(t *testing.T) {
 	says("delivered", first)
 
 	from, err := name.ParseReference(gd.reg+"/app/web:2", name.Insecure)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	image, err := remote.Get(from, via(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := remote.Tag(from.Context().Tag("1"), image, via(t)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, remote.Tag(from.Context().Tag("1"), image, via(t)))
 	says("drifted", second)
 }

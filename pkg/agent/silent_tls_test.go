@@ -20,9 +20,7 @@ func testSilentClientsAreDisconnected(t *testing.T) {
 	} {
 		for _, said := range [][]byte{nil, {0x16, 3, 1, 0, 200}} { // nothing, or the beginning of a ClientHello
 			conn, err := dialer(t)(t.Context(), addr)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			_, _ = conn.Write(said)
 			expectEnd(t, fmt.Sprintf("%s after %d bytes", name, len(said)), conn)
 		}
@@ -38,9 +36,7 @@ func testSilentClientsAreDisconnected(t *testing.T) {
 // expectEnd reads until the other side closes the connection.
 func expectEnd(t *testing.T, what string, conn net.Conn) {
 	t.Helper()
-	if err := conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.SetReadDeadline(time.Now().Add(time.Minute)))
 	_, err := io.Copy(io.Discard, conn)
 	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
 		t.Errorf("%s: the connection is still open", what)

@@ -33,13 +33,9 @@ func right(content []byte) layer { return layer{content, len(content)} }
 func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...layer) *catalogv1.Descriptor {
 	l.t.Helper()
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	desc := func(x layer) map[string]any {
-		if err := remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), via(l.t)); err != nil {
-			l.t.Fatal(err)
-		}
+		must(l.t, remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), via(l.t)))
 		return map[string]any{"mediaType": "text/plain", "digest": registry.DigestOf(x.content), "size": x.size}
 	}
 	m := map[string]any{
@@ -55,17 +51,13 @@ func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...laye
 		m[k] = v
 	}
 	content, err := json.Marshal(m)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	digest := registry.DigestOf(content)
 	var ref name.Reference = r.Digest(digest)
 	if tag != "" {
 		ref = r.Tag(tag)
 	}
-	if err := remote.Put(ref, rawManifest(content), via(l.t)); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, remote.Put(ref, rawManifest(content), via(l.t)))
 	return &catalogv1.Descriptor{MediaType: registry.MediaTypeOCIManifest, Digest: digest, Size: int64(len(content))}
 }
 

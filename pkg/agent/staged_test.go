@@ -78,18 +78,14 @@ func testStagedContentAheadOfTags(t *testing.T) {
 	if _, err := os.Stat(blob); err != nil {
 		t.Fatal(err)
 	}
-	if err := gd.Registry.DeleteTag(context.Background(), "else/where", "1"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gd.Registry.DeleteTag(context.Background(), "else/where", "1"))
 	eventually(t, "garbage is collected", func() error {
 		if _, err := os.Stat(blob); !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%s is there: %v", other, err)
 		}
 		return nil
 	})
-	if err := gd.whole("prod/web", one); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gd.whole("prod/web", one))
 	sz.wrote()
 	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd", "hq/gd/sz")
 	hq.observe("r1", "hq/gd", catalog.ObservedStaged)
@@ -119,9 +115,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 	}
 	// A sweep keeps the holds, since they are still needed.
-	if err := city.sweeper.ReleaseHolds(context.Background()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, city.sweeper.ReleaseHolds(context.Background()))
 	city.holdsContent("prod/web:1", one)
 }
 

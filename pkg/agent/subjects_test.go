@@ -46,9 +46,7 @@ func testLongDigests(t *testing.T) {
 	}
 
 	raw, err := hq.Registry.Manifest(t.Context(), "app/a", image)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	subject := map[string]any{"mediaType": raw.MediaType, "digest": digests.Of(raw.Content, "sha512:"), "size": len(raw.Content)}
 	hq.putBlob("app/a", []byte("signature"))
 	signature := hq.putRaw("app/a", "", registry.MediaTypeOCIManifest, map[string]any{

@@ -105,9 +105,7 @@ func parsedFiles(t *testing.T) map[string]*ast.File {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return parsed
 }
 
@@ -162,13 +160,9 @@ func TestSurface_Stored(t *testing.T) {
 func buckets(t *testing.T, file string) (names []string) {
 	t.Helper()
 	data, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	snapshot := filepath.Join(t.TempDir(), "copy.db")
-	if err := os.WriteFile(snapshot, data, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(snapshot, data, 0o600))
 	db, err := bolt.Open(snapshot, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {
 		t.Fatalf("%s: %v", file, err)

@@ -33,9 +33,7 @@ type counting struct {
 // embeddedRegistry starts a registry as fanoutd does. It has no referrers API.
 func embeddedRegistry(t testing.TB) string {
 	e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: t.TempDir(), Listen: freeAddr(t), Env: testEnv(t)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	run(t, e)
 	return e.URL()
 }
@@ -103,14 +101,10 @@ func (c *counting) put(t testing.TB, repo, reference, fields string) string {
 	}
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut,
 		c.direct+"/v2/"+repo+"/manifests/"+reference, strings.NewReader(content))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	req.Header.Set("Content-Type", registry.MediaTypeOCIIndex)
 	resp, err := httpClient(t).Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusCreated {
 		body, _ := io.ReadAll(resp.Body)
@@ -171,9 +165,7 @@ func waitIdle(t testing.TB, a *Agent, refs int) {
 func (c *counting) sweep(t testing.TB, a *Agent, urgent bool) {
 	t.Helper()
 	c.reset()
-	if err := a.sweeper.Sweep(t.Context(), urgent); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.sweeper.Sweep(t.Context(), urgent))
 	until(t, "the sweep's work is done", a.Queue.Idle)
 }
 

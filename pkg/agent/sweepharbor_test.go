@@ -50,9 +50,7 @@ func putImage(h *harbortest.Harbor, repo, tag string, n int) string {
 func (s *sweptHarbor) sweep(t testing.TB, urgent bool) (requests []string) {
 	t.Helper()
 	s.Requests()
-	if err := s.agent.sweeper.Sweep(t.Context(), urgent); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.agent.sweeper.Sweep(t.Context(), urgent))
 	until(t, "the sweep's work is done", s.agent.Queue.Idle)
 	for _, r := range s.Requests() {
 		if r.Path != "/v2/" && !strings.HasSuffix(r.Path, "/projects/"+path.Dir(registry.MarkerRepository)) && !strings.Contains(r.Path, registry.MarkerRepository) {
@@ -172,9 +170,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 
 	lost := harbors["hq/gd"].Tag("team/app0", "v7")
 	harbors["hq/gd"].SetTag("team/app0", "v7", "")
-	if err := gd.sweeper.Sweep(t.Context(), false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gd.sweeper.Sweep(t.Context(), false))
 	gd.state("team/app0:v7", "accepted", "would deliver "+lost)
 	for _, at := range []string{gd.Config.Site, "gd"} {
 		eventually(t, "headquarters knows what is missing at "+at, func() error {

@@ -28,17 +28,13 @@ func testSignedRecords(t *testing.T) {
 		if err == nil {
 			err = os.WriteFile(path, data, 0o600)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return path
 	}
 	sign := func(version uint64, ends time.Time) string {
 		t.Helper()
 		signed, err := (&trust.Document{Version: version, Ends: ends, Keys: []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}}).Sign(root)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		file, err := trust.EncodePrivate(key, signed)
 		return write("signing.key", file, err)
 	}

@@ -44,9 +44,7 @@ func (m raw) MediaType() (types.MediaType, error) { return types.OCIManifestSche
 func (l *live) pushBroken(ref string) string {
 	l.t.Helper()
 	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	blob := []byte("{}")
 	if _, err := l.Registry.PushBlob(context.Background(), at(ref).Repository, registry.DigestOf(blob), local.InMemory(blob)); err != nil {
 		l.t.Fatal(err)
@@ -54,9 +52,7 @@ func (l *live) pushBroken(ref string) string {
 	layer := fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":7}`, registry.DigestOf(blob))
 	m := raw(fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[%s]}`,
 		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
-	if err := remote.Put(to, m, via(l.t)); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, remote.Put(to, m, via(l.t)))
 	if l.Embedded == nil {
 		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
@@ -109,9 +105,7 @@ func testUnpublished(t *testing.T) {
 		return nil
 	})
 	w, err := hq.whereIs("app/web:1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	at := slices.IndexFunc(w.GetSites(), func(s *adminv1.SiteRef) bool { return s.GetSite() == "s0" })
 	if s := w.GetSites()[at]; s.GetState() != refs.Unpublished || s.GetDigest() != pushed ||
 		s.GetWant() != old || s.GetAttempts() == 0 || s.GetNextAttempt() == nil || w.GetDigest() != old {
@@ -220,9 +214,7 @@ func testUnpublishedNew(t *testing.T) {
 		_, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/new:1", Site: "s0"})
 		return err
 	}, "is not published")
-	if err := hq.Registry.DeleteTag(t.Context(), "app/new", "1"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, hq.Registry.DeleteTag(t.Context(), "app/new", "1"))
 	hq.Queue.Hurry()
 	says("it is gone", where, "app/new:1 is not in the catalog; ")
 	eventually(t, "the site is synced", func() error {
@@ -390,9 +382,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	}
 	remove := func(ref string) {
 		t.Helper()
-		if err := hq.Registry.DeleteTag(t.Context(), at(ref).Repository, at(ref).Tag); err != nil {
-			t.Fatal(err)
-		}
+		must(t, hq.Registry.DeleteTag(t.Context(), at(ref).Repository, at(ref).Tag))
 		hq.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	hq.stage("prod/**")
@@ -427,14 +417,10 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	ref := at("app/going:1")
 	published(ref.String())
 	k := work.KeyOf(ref)
-	if err := hq.Queue.Take(t.Context(), k); err != nil {
-		t.Fatal(err)
-	}
+	must(t, hq.Queue.Take(t.Context(), k))
 	defer hq.Queue.Done(k, 0)
 	_, rec := hq.desired.Record(ref)
-	if err := hq.publisher.PublishDeletion(t.Context(), rec, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, hq.publisher.PublishDeletion(t.Context(), rec, time.Now()))
 	if p := hq.refs.Unpublished(ref); p == nil || p.GetDigest() != "" {
 		t.Errorf("a deletion that waits: %v", p)
 	}

@@ -31,9 +31,7 @@ func (l *live) verified() (done *adminv1.VerifyDone, diffs []*adminv1.Difference
 		}
 		return nil
 	})
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	return done, diffs
 }
 
@@ -61,9 +59,7 @@ func testVerifyNotLookedAt(t *testing.T) {
 		t.Errorf("%v %v", done, diffs)
 	}
 	g.refuses(nil)
-	if err := gd.Registry.DeleteTag(t.Context(), "app/web", "1"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gd.Registry.DeleteTag(t.Context(), "app/web", "1"))
 	gd.Agent.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the difference is accepted", func() error {
 		done, diffs := gd.verified()

@@ -99,9 +99,7 @@ func TestWebhooksRefusedBelow(t *testing.T) { inWorld(t, testWebhooksRefusedBelo
 func testWebhooksRefusedBelow(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	resp, err := httpClient(t).Post("http://"+tree["hq/gd"].Config.HTTP.Listen+"/hooks/harbor", "application/json", strings.NewReader("{"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer resp.Body.Close()
 	eventually(t, "headquarters' doctor names the province", func() error {
 		found := tree["hq"].doctor.CheckWebhooksBelow()

@@ -59,9 +59,7 @@ func serveHarbor(t testing.TB) (h *harbortest.Harbor, g *gate, passwordFile stri
 	url := serveHTTP(t, h)
 	t.Cleanup(h.Close)
 	passwordFile = filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(passwordFile, []byte(h.Password()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(passwordFile, []byte(h.Password()), 0o600))
 	return h, &gate{url: url, config: fmt.Sprintf("{type: harbor, url: %q, username: %q, passwordFile: %q}", url, h.Username(), passwordFile)}, passwordFile
 }
 
@@ -70,9 +68,7 @@ func (l *live) why(ref, site string) *adminv1.WhyResponse {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	w, err := (&admin.Server{Parts: l.admin, Local: true}).Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: site})
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	return w
 }
 
@@ -274,9 +270,7 @@ func testWhyWaits(t *testing.T) {
 	for name, site := range map[string]string{"group-without-root": gd.Config.Site, "group-without-root-above": "s2"} {
 		alone, err := gd.admin.WhyWithoutRoot(t.Context(), catalog.Ref{Repository: "app/web", Tag: "1"},
 			site, "group hq/gd has no root now: s9: connection refused")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		golden(t, name, agenttest.WhyText(alone))
 	}
 	if _, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/wbe:1", Site: "s2"}); err == nil || !strings.Contains(err.Error(), "similar names: app/web:1") {

@@ -112,9 +112,7 @@ func freeAddr(t testing.TB) string {
 func socket(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir + "/s"
 }
@@ -138,9 +136,7 @@ func envAt(t testing.TB, addr string) *env.Env {
 func parseConfig(t testing.TB, text string) *config.Config {
 	t.Helper()
 	cfg, err := config.Parse("test.yaml", []byte(text), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return cfg
 }
 
@@ -152,9 +148,7 @@ func newAgent(t testing.TB, cfg *config.Config, change ...func(*Options)) *Agent
 		f(&opts)
 	}
 	a, err := New(cfg, opts)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return a
 }
 
@@ -176,9 +170,7 @@ func run(t testing.TB, server interface{ Run(context.Context) error }) (stop fun
 func listen(t testing.TB) net.Listener {
 	t.Helper()
 	l, err := testEnv(t).Listen("tcp", freeAddr(t))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return l
 }
 
@@ -195,9 +187,7 @@ func serveHTTP(t testing.TB, handler http.Handler) string {
 func proxyTo(t testing.TB, direct string) *httputil.ReverseProxy {
 	t.Helper()
 	target, err := url.Parse(direct)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return &httputil.ReverseProxy{
 		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(target); r.Out.Host = r.In.Host },
 		Transport: transport(t), ErrorLog: log.New(io.Discard, "", 0),
@@ -226,9 +216,7 @@ func registryClient(t testing.TB, cfg registry.Config) *registry.Client {
 	t.Helper()
 	cfg.Env = testEnv(t)
 	c, err := registry.New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(c.CloseIdleConnections)
 	return c
 }
@@ -264,9 +252,7 @@ func dialGRPC(t testing.TB, addr string, conf *tls.Config, opts ...grpc.DialOpti
 	}
 	conn, err := grpc.NewClient("passthrough:///"+addr,
 		append(opts, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(dialer(t)))...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// scrubSlices is the number of slices of a pass, which take equal time. The digests of each slice are
+	// scrubSlices is the number of slices of a pass, which take equal time. The repositories of each slice are
 	// listed when it begins, so that new content is checked, too.
 	scrubSlices = 64
 	// scrubWindow is how many digests are sorted in memory at a time.
