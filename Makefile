@@ -16,7 +16,7 @@ ARCHS ?= amd64 arm64
 .PHONY: package
 package: ## write static programs, .deb, .rpm and a container image for ARCHS="amd64 arm64" to dist/
 	rm -rf dist
-	GO="$(GO)" $(GO) run ./internal/pack "$(VERSION)" dist $(ARCHS)
+	GO="$(GO)" $(GO) run ./internal/tools/pack "$(VERSION)" dist $(ARCHS)
 
 .PHONY: demo
 demo: build ## run a whole fabric of nine sites on this machine until Ctrl-C
@@ -28,7 +28,7 @@ test: ## run the tests, without what only test-long runs
 
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m ./pkg/agent ./internal/world ./internal/sim
+	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
@@ -57,20 +57,20 @@ RUNS ?= 1
 .PHONY: sim
 sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
-	$(GO) run ./internal/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
+	$(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
 SCENARIOS ?= steady burst release backlog failover rest people
 .PHONY: sim-scale
 sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest people"
 	@for scenario in $(SCENARIOS); do \
-		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/sim \
+		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/testing/sim \
 			-sim.stall=30m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \
 	done
 
 .PHONY: mutants
 mutants: ## break each guarantee on purpose, and see that the test named for it fails
-	$(GO) run ./internal/mutants
+	$(GO) run ./internal/tools/mutants
 
 FUZZTIME ?= 20s
 .PHONY: fuzz
@@ -80,7 +80,7 @@ fuzz: ## run every fuzz target, one after another, each for FUZZTIME=20s
 .PHONY: bench
 bench: ## measure; figures as ratios within one run
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime 2x -timeout 60m ./pkg/transfer ./pkg/store ./pkg/catalog ./pkg/agent ./pkg/view ./pkg/web \
-		./internal/reflate ./internal/bindelta ./integration
+		./internal/delta/reflate ./internal/delta/bindelta ./integration
 
 .PHONY: lint
 lint: ## vet, staticcheck, gofmt, buf lint
@@ -99,7 +99,7 @@ breaking: ## compare the protos with those of an earlier commit: AGAINST=main, a
 	$(TOOL) buf breaking --against '.git#ref=$(shell git rev-parse $(AGAINST))'
 	@GO="$(GO)" .ci/api
 
-SURFACE = ./internal/surface ./cmd/fanoutctl ./cmd/fanoutd ./pkg/agent ./pkg/agent/internal/causes ./pkg/agent/internal/rollout \
+SURFACE = ./internal/testing/surface ./cmd/fanoutctl ./cmd/fanoutd ./pkg/agent ./pkg/agent/internal/status/causes ./pkg/agent/internal/rollout \
 	./pkg/web
 .PHONY: surface
 surface: ## after a release: append what is new to the lists of what users rely on

@@ -24,7 +24,7 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
-	"github.com/fanout-io/fanout/internal/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 )
 
 var binaries string

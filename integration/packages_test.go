@@ -46,7 +46,7 @@ func TestPackages_Long(t *testing.T) {
 		}
 		return string(out)
 	}
-	run("go", "run", "./internal/pack", version, dist, "amd64", "arm64")
+	run("go", "run", "./internal/tools/pack", version, dist, "amd64", "arm64")
 	checkPackages(t, dist)
 	deb := filepath.Join(dist, "fanout_1.4.0~rc.1_"+runtime.GOARCH+".deb")
 	run("dpkg-deb", "--extract", deb, root)
@@ -117,7 +117,7 @@ func TestPackages_Long(t *testing.T) {
 	}
 
 	again := filepath.Join(t.TempDir(), "dist")
-	run("go", "run", "./internal/pack", version, again, "amd64", "arm64")
+	run("go", "run", "./internal/tools/pack", version, again, "amd64", "arm64")
 	run("diff", filepath.Join(dist, "checksums.txt"), filepath.Join(again, "checksums.txt"))
 }
 

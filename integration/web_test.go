@@ -15,7 +15,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fanout-io/fanout/internal/browser"
+	"github.com/fanout-io/fanout/internal/testing/browser"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

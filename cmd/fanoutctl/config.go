@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/abspath"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -164,7 +164,7 @@ func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
 			continue
 		}
 		*x.to = x.value
-		if err := abspath.Resolve(x.to); err != nil {
+		if err := files.Abs(x.to); err != nil {
 			return err
 		}
 	}

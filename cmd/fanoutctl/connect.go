@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/serving"
+	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

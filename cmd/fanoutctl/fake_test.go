@@ -21,7 +21,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

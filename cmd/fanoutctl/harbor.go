@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/replication"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
@@ -120,7 +120,7 @@ func nth(list []string, i int) string {
 // harborPassword returns the password for the n-th Harbor. last is the one of the Harbor before.
 func (a *app) harborPassword(username, file, url string, n int, last string) (string, error) {
 	if file != "" {
-		b, err := bounded.ReadFile(file)
+		b, err := files.ReadFile(file)
 		return textfile.Value(b), err
 	}
 	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPassword, n)), a.env(harborPassword)); p != "" {

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/harborsetup"
-	"github.com/fanout-io/fanout/internal/service"
+	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

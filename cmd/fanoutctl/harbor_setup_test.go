@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"

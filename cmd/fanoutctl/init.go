@@ -14,11 +14,11 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/abspath"
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/service"
-	"github.com/fanout-io/fanout/internal/serving"
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -49,7 +49,7 @@ type firstSite struct {
 func (s *firstSite) file() string { return filepath.Join(s.Dir, join.ConfigFile) }
 
 // startCommand returns what a user types to run the agent without a service.
-func (s *firstSite) startCommand() string { return "fanoutd --config " + shell.Quote(s.file()) }
+func (s *firstSite) startCommand() string { return "fanoutd --config " + phrase.ShellQuote(s.file()) }
 
 // initCommand creates the first site of a fabric.
 func (a *app) initCommand() *cobra.Command {
@@ -248,7 +248,7 @@ func (a *app) findAuthority(s *firstSite, chosen bool) error {
 		remove := "rm -r"
 		for _, name := range []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")} {
 			if _, err := os.Lstat(name); err == nil {
-				remove += " " + shell.Quote(name)
+				remove += " " + phrase.ShellQuote(name)
 			}
 		}
 		return &advice.Problem{What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
@@ -282,7 +282,7 @@ func (a *app) found(s *firstSite, note string) {
 
 // place sets the paths of the site, and checks that it can be written there.
 func (s *firstSite) place() error {
-	if err := abspath.Resolve(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
+	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
 	in := func(parts ...string) string { return filepath.Join(append([]string{s.Dir}, parts...)...) }

@@ -16,10 +16,10 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/atomicfile"
-	"github.com/fanout-io/fanout/internal/hosts"
-	"github.com/fanout-io/fanout/internal/service"
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -115,7 +115,7 @@ func (a *app) addContext(s *firstSite) {
 	switch {
 	case err != nil:
 		a.found(s, fmt.Sprintf("fanoutctl has no context for the new site: %v. On this machine, use it with --server unix:%s",
-			err, shell.Quote(filepath.Join(s.DataDir, "fanoutd.sock"))))
+			err, phrase.ShellQuote(filepath.Join(s.DataDir, "fanoutd.sock"))))
 	case name != s.Name:
 		a.found(s, fmt.Sprintf("fanoutctl has another context %s already, so that of the new site is %s.", s.Name, name))
 	}

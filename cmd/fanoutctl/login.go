@@ -21,10 +21,9 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/abspath"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -177,11 +176,11 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		return &advice.Problem{What: what, Usage: true,
 			Hint: "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set)."}
 	}
-	if err := abspath.Resolve(&f.conf.CAFile); err != nil {
+	if err := files.Abs(&f.conf.CAFile); err != nil {
 		return err
 	}
 	if f.secretFile != "" {
-		secret, err := bounded.ReadFile(f.secretFile)
+		secret, err := files.ReadFile(f.secretFile)
 		if err != nil {
 			return err
 		}

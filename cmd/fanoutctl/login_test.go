@@ -19,8 +19,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/internal/login/logintest"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/auth/login/logintest"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

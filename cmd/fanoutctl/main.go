@@ -17,7 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
 // Exit codes.

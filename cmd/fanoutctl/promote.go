@@ -18,7 +18,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/docs/schemas"
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -180,9 +180,9 @@ func wrongUsage(what, hint string) error {
 // readInput reads a file, or stdin if name is "-".
 func (a *app) readInput(name string) ([]byte, error) {
 	if name == "-" {
-		return bounded.Read("stdin", a.stdin, plan.MaxBytes)
+		return files.Read("stdin", a.stdin, plan.MaxBytes)
 	}
-	return bounded.ReadFileUpTo(name, plan.MaxBytes)
+	return files.ReadFileUpTo(name, plan.MaxBytes)
 }
 
 func (a *app) promote(ctx context.Context, p *promotion) error {

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/waitgoal"
+	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

@@ -16,9 +16,9 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/pasted"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -87,9 +87,9 @@ func imageIDs(text string) (ids []string) {
 }
 
 func (a *app) readImageIDs(name string) ([]string, error) {
-	read := func() ([]byte, error) { return bounded.ReadFileUpTo(name, maxIDBytes) }
+	read := func() ([]byte, error) { return files.ReadFileUpTo(name, maxIDBytes) }
 	if name == "-" {
-		name, read = "stdin", func() ([]byte, error) { return bounded.Read("stdin", a.stdin, maxIDBytes) }
+		name, read = "stdin", func() ([]byte, error) { return files.Read("stdin", a.stdin, maxIDBytes) }
 	}
 	data, err := read()
 	if err != nil {

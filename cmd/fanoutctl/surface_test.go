@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/surface"
+	"github.com/fanout-io/fanout/internal/testing/surface"
 )
 
 // TestSurface: commands, flags, exit codes, environment variables and the configuration file stay compatible

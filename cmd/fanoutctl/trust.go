@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/trust"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -135,7 +135,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 // changeKeys writes a new list of signing keys. keys returns them, and may replace the signing key.
 func changeKeys(dir string, ttl time.Duration,
 	keys func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)) (none view.SigningKeys, err error) {
-	data, err := bounded.ReadFile(filepath.Join(dir, rootKeyFile))
+	data, err := files.ReadFile(filepath.Join(dir, rootKeyFile))
 	if err != nil {
 		return none, fmt.Errorf("reading the root key: %w", err)
 	}
@@ -144,7 +144,7 @@ func changeKeys(dir string, ttl time.Duration,
 		return none, fmt.Errorf("%s: %w", filepath.Join(dir, rootKeyFile), err)
 	}
 	path := filepath.Join(dir, signingKeyFile)
-	if data, err = bounded.ReadFile(path); err != nil {
+	if data, err = files.ReadFile(path); err != nil {
 		return none, fmt.Errorf("reading the signing key: %w", err)
 	}
 	_, _, d, err := trust.DecodeSigning([]ed25519.PublicKey{root.Public().(ed25519.PublicKey)}, data)

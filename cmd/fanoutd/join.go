@@ -10,11 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/internal/abspath"
-	"github.com/fanout-io/fanout/internal/discover"
-	"github.com/fanout-io/fanout/internal/service"
-	"github.com/fanout-io/fanout/internal/serving"
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/discover"
+	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/join"
@@ -92,7 +92,7 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 			return err
 		}
 	}
-	if err := abspath.Resolve(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
+	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
 	systemd := service.Find(s.Dir)
@@ -104,7 +104,7 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 	if err != nil {
 		return err
 	}
-	start := "fanoutd --config " + shell.Quote(file)
+	start := "fanoutd --config " + phrase.ShellQuote(file)
 	if n.service {
 		if err := systemd.Install(cmd.Context(), s.Dir, s.DataDir, s.Registry.Data); err != nil {
 			return err

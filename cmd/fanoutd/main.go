@@ -17,8 +17,8 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/grpc/grpclog"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/deflate"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/transport/deflate"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tracing"
@@ -183,7 +183,7 @@ func reloadOn(ctx context.Context, hup <-chan os.Signal, reload func()) {
 
 // load reads a configuration. With read, it also checks that the files in it can be read.
 func load(file string, read func(string) error) (*config.Config, error) {
-	data, err := bounded.ReadFileUpTo(file, config.MaxBytes)
+	data, err := files.ReadFileUpTo(file, config.MaxBytes)
 	if err != nil {
 		return nil, fmt.Errorf("reading the configuration: %w", err)
 	}

@@ -4,7 +4,7 @@ import (
 	"io"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/surface"
+	"github.com/fanout-io/fanout/internal/testing/surface"
 )
 
 // TestSurface: the flags stay compatible with service units and manifests.

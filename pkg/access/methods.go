@@ -3,7 +3,7 @@ package access
 import (
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 )
 
 // Agents is a set of agents, as the agent that is called sees them.

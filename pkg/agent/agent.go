@@ -19,45 +19,44 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/internal/textfile"
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
-	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deltas"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/events"
-	"github.com/fanout-io/fanout/pkg/agent/internal/expiry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/links"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/member"
-	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/pins"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/purge"
-	"github.com/fanout-io/fanout/pkg/agent/internal/readers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/report"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/readers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/seed"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
-	"github.com/fanout-io/fanout/pkg/agent/internal/seed"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
-	"github.com/fanout-io/fanout/pkg/agent/internal/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
-	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -123,16 +122,16 @@ type Agent struct {
 	member       *member.Member
 	desired      *desired.View
 	faults       *faults.Known
-	Queue        *work.Queue
+	Queue        *queue.Queue
 	refs         *refs.Table
 	Names        *naming.Names
 	Checks       *local.Checks
 	registry     *local.Registry         // nil at a witness
 	registryCert func() *tls.Certificate // nil: registry.tls is not configured
 	explainer    *causes.Explainer
-	Events       *events.Log
-	Counts       *metrics.Counts
-	report       work.Nudge // set when the site has something new to report
+	Events       *telemetry.Events
+	Counts       *telemetry.Counts
+	report       wait.Notifier // set when the site has something new to report
 
 	// The parts that do the work: see parts.go.
 	content          *source.Local
@@ -149,14 +148,14 @@ type Agent struct {
 	keeper           *keeper.Keeper
 	follower         *keeper.Follower
 	sweeper          *sweep.Sweeper
-	monitor          *upkeep.Monitor
-	missing          *upkeep.Missing
-	webhooks         *upkeep.Webhooks
+	monitor          *keeper.Monitor
+	missing          *keeper.Missing
+	webhooks         *keeper.Webhooks
 	rollouts         *rollout.Runner
 	throttle         *budgets.Throttle
 	deltas           *deltas.Site
 	issuer           *issuer.Service
-	links            *links.Site
+	links            *traffic.Site
 	health           *report.Health
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
@@ -166,7 +165,7 @@ type Agent struct {
 	readers          *readers.Readers // nil: everybody reads the page
 
 	reported atomic.Bool   // see Agent.hasReported
-	reloaded work.Nudge    // set by Reload
+	reloaded wait.Notifier // set by Reload
 	serving  chan struct{} // see Agent.Serving
 }
 
@@ -179,8 +178,8 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 	logger := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group)
 	a := &Agent{
 		Config: cfg, Version: opts.Version, Logger: logger, Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
-		opts: opts, env: opts.Env.OrReal(), Counts: metrics.New(), Queue: work.NewQueue(), Checks: local.NewChecks(),
-		report: work.NewNudge(), reloaded: work.NewNudge(), serving: make(chan struct{}),
+		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), Queue: queue.NewQueue(), Checks: local.NewChecks(),
+		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}),
 	}
 	if err := a.load(); err != nil {
 		return nil, err
@@ -209,7 +208,7 @@ func (a *Agent) load() (err error) {
 		return err
 	}
 	if cfg.Webhook.SecretFile != "" {
-		secret, err := bounded.ReadFile(cfg.Webhook.SecretFile)
+		secret, err := files.ReadFile(cfg.Webhook.SecretFile)
 		if err != nil {
 			return fmt.Errorf("reading webhook.secretFile: %w", err)
 		}

@@ -13,9 +13,9 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -235,7 +235,7 @@ func TestAnnouncedLate(t *testing.T) { inWorld(t, testAnnouncedLate) }
 func testAnnouncedLate(t *testing.T) {
 	c := newCounting(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "").start().ready()
-	k, ref := work.Key{Repository: "app/web", Tag: "late"}, at("app/web:late")
+	k, ref := queue.Key{Repository: "app/web", Tag: "late"}, at("app/web:late")
 	content := indexOf(note("late"))
 	now := time.Now()
 	m.publisher.Announced.Note(k, publish.Announcement{Digest: registry.DigestOf([]byte(content)), At: now,

@@ -10,7 +10,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 )
 
 // leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.

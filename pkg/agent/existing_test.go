@@ -12,7 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 )
 
 // listing collects what a publish streams.

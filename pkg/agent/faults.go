@@ -5,8 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 )
 
 // repeatFaults is how often the log repeats a fault.
@@ -32,10 +33,10 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		}
 		if len(corrected) > 0 {
 			for _, p := range a.refs.AllUnpublished() {
-				a.Queue.Add(work.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
+				a.Queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
 			}
 		}
-		if known = now; !work.Sleep(ctx, time.Second) {
+		if known = now; !wait.Sleep(ctx, time.Second) {
 			return
 		}
 		var repeat <-chan time.Time

@@ -10,10 +10,10 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -112,7 +112,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	m.start().ready()
 	<-m.Checks.FirstSweep()
 	c.put(t, "app/web", "1", note("one"))
-	m.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
+	m.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	m.publishes("app/web:1")
 	shown := func(repo, tag string) string {
 		t.Helper()

@@ -3,7 +3,7 @@ package agent
 import (
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 

@@ -8,13 +8,13 @@ import (
 	"io"
 	"net/http"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/keeper"
-	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -32,25 +32,25 @@ func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerF
 			if r.Header.Get("Authorization") == "" {
 				why = "there is no header Authorization with the text of webhook.secretFile"
 			}
-			a.publisher.WebhookRefused(metrics.RefusedSecret, why, r.RemoteAddr)
+			a.publisher.WebhookRefused(telemetry.RefusedSecret, why, r.RemoteAddr)
 			http.Error(w, "the header Authorization does not carry the webhook secret", http.StatusUnauthorized)
 			return
 		}
 		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxHook))
 		if tooLarge := new(http.MaxBytesError); errors.As(err, &tooLarge) {
-			a.publisher.WebhookRefused(metrics.RefusedSize, fmt.Sprintf("the body has more than %d bytes",
+			a.publisher.WebhookRefused(telemetry.RefusedSize, fmt.Sprintf("the body has more than %d bytes",
 				tooLarge.Limit), r.RemoteAddr)
 			http.Error(w, fmt.Sprintf("the body has more than %d bytes", tooLarge.Limit),
 				http.StatusRequestEntityTooLarge)
 			return
 		}
 		if err != nil {
-			a.publisher.WebhookRefused(metrics.RefusedBody, "the body did not come whole", r.RemoteAddr)
+			a.publisher.WebhookRefused(telemetry.RefusedBody, "the body did not come whole", r.RemoteAddr)
 			http.Error(w, "reading the body: "+err.Error(), http.StatusBadRequest)
 			return
 		}
 		if err := a.hooked(r.Context(), parse, body); err != nil {
-			a.publisher.WebhookRefused(metrics.RefusedInvalid, "it can't be read: "+words.Error(err), r.RemoteAddr)
+			a.publisher.WebhookRefused(telemetry.RefusedInvalid, "it can't be read: "+wording.Error(err), r.RemoteAddr)
 			status := http.StatusBadRequest
 			if errors.Is(err, registry.ErrEvent) {
 				status = http.StatusAccepted // else the distribution registry sends it again, and no later event before it
@@ -93,7 +93,7 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 		a.history.NoteDeleted(ev)
 	}
 	_, fallback := registry.IsFallbackTag(ev.Tag)
-	switch k := (work.Key{Repository: ev.Repository, Tag: ev.Tag}); {
+	switch k := (queue.Key{Repository: ev.Repository, Tag: ev.Tag}); {
 	case fallback:
 		if !a.publisher.ExpectChange(k, change, 0) {
 			a.publisher.QueueChanged(ctx, k)

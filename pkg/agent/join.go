@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/links"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -33,7 +33,7 @@ func (a *Agent) isMember(addr string) bool {
 
 // buildLinks creates the part that counts what the link to the parent carries.
 func (a *Agent) buildLinks() error {
-	meter, err := links.OpenMeter(a.Store.Store, a.Logger)
+	meter, err := traffic.OpenMeter(a.Store.Store, a.Logger)
 	if err != nil {
 		return err
 	}
@@ -48,9 +48,9 @@ func (a *Agent) buildLinks() error {
 		}
 		return 0
 	}
-	a.links = &links.Site{
+	a.links = &traffic.Site{
 		Config: a.Config, Node: a.member, Meter: meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
-		Backlog: &links.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store},
+		Backlog: &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store},
 		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
 	}
 	return a.Metrics.Register(a.links)

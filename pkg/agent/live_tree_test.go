@@ -19,8 +19,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -149,7 +149,7 @@ func (l *live) push(ref string) string {
 	d, err := img.Digest()
 	must(l.t, err)
 	if l.Embedded == nil {
-		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	return d.String()
 }
@@ -321,7 +321,7 @@ func (l *live) retryFailed(hq *live, ref string) {
 	p := l.refs.Pending(at(ref))
 	if known := hq.Node.Health(at(ref)).Pending(l.Config.Site, at(ref)); p.GetState() == "failed" &&
 		known.GetState() == "failed" && known.GetAttempts() == p.GetAttempts() {
-		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 }
 

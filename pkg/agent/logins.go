@@ -17,9 +17,9 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/halfopen"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/transport/halfopen"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 )
 
 // People who log in share the fabric address with the agents, and have a server of their own there. It has only the

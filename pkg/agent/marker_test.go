@@ -14,8 +14,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/random"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -98,7 +98,7 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	})
 	m.raisedMarker()
 	s.use(t, after)
-	m.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
+	m.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the push is published", func() error {
 		if rec, _ := m.Node.Catalog().Get(at(ref)); rec.GetTarget().GetDigest() != second.Load() {
 			return fmt.Errorf("%v was pushed, and it has %v", second.Load(), rec)

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 )
 
 // TestMissing: a registry creates no repositories on a push. why, tree and doctor name all missing

@@ -14,7 +14,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 )
 
 // sent collects the responses of a call.

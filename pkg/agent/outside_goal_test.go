@@ -8,7 +8,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/waitgoal"
+	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 )
 
 // awaits publishes a ref, and checks how many sites have it and are skipped when the wait ends.

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
@@ -81,7 +81,7 @@ func testManyRefusedImages(t *testing.T) {
 			checks++
 		}
 	}
-	if want := int(30 * time.Second / work.RefusalPause); checks < want/2 || checks > want*5/4 {
+	if want := int(30 * time.Second / queue.RefusalPause); checks < want/2 || checks > want*5/4 {
 		t.Errorf("%d checks in 30 seconds, want about %d", checks, want)
 	}
 	h.SetProject("team", harbortest.Project{})

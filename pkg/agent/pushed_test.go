@@ -17,8 +17,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 )
 
 // TestWhere_FindsPush: beside a registry that sends no notifications, where and why find a push long before the next sweep.
@@ -91,7 +91,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 		_, err := s.Why(t.Context(), req)
 		return err
 	}
-	busy := work.Key{Repository: "app/new", Tag: "1"}
+	busy := queue.Key{Repository: "app/new", Tag: "1"}
 	must(t, m.Queue.Take(t.Context(), busy))
 	c.put(t, "app/new", "1", note("new"))
 	var all sync.WaitGroup

@@ -16,9 +16,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/login/logintest"
-	"github.com/fanout-io/fanout/internal/surface"
-	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
+	"github.com/fanout-io/fanout/internal/auth/login/logintest"
+	"github.com/fanout-io/fanout/internal/testing/surface"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )

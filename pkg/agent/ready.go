@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/fanout-io/fanout/internal/states"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
 )
 
 // healthService is gRPC's health service. Its status is that of /readyz, and its service "live" is always serving.
@@ -60,7 +60,7 @@ func (s healthService) Watch(req *healthv1.HealthCheckRequest, stream healthv1.H
 	if req.GetService() == "" {
 		s.update()
 		go func() {
-			for work.Sleep(stream.Context(), time.Second) {
+			for wait.Sleep(stream.Context(), time.Second) {
 				s.update()
 			}
 		}()
@@ -107,11 +107,11 @@ func (a *Agent) checks() map[string]string {
 	}
 	noRoot := "the group has no root now"
 	if why := a.Node.Waiting(); why != "" {
-		noRoot += ": " + words.OneLine(why)
+		noRoot += ": " + wording.OneLine(why)
 	}
 	if a.Identity != nil {
 		end := a.Identity.NotAfter()
-		check("certificate", time.Now().Before(end), words.CertificateEnded(end))
+		check("certificate", time.Now().Before(end), wording.CertificateEnded(end))
 	}
 	check("raft", roster.Root != "", noRoot)
 	if a.Node.Removed() {

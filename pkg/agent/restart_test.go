@@ -12,10 +12,12 @@ import (
 
 	memory "github.com/google/go-containerregistry/pkg/registry"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // The limits of a largeSite, so that a few hundred tags are a large catalog.
@@ -208,7 +210,7 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 	hq.synced(tags)
 	publish := func(repo string) (catalog.Ref, string) {
 		ref, digest := hq.move(repo, "v1", repo)
-		hq.Queue.Add(work.KeyOf(ref))
+		hq.Queue.Add(queue.KeyOf(ref))
 		until(t, repo+" is published", func() bool { return hq.published(ref, digest) })
 		return ref, digest
 	}
@@ -225,7 +227,7 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 	registry := *city.content.Load()
 	slow := http.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && strings.HasPrefix(r.URL.Path, "/v2/app/") {
-			work.Sleep(t.Context(), 20*time.Second)
+			wait.Sleep(t.Context(), 20*time.Second)
 		}
 		registry.ServeHTTP(w, r)
 	}))

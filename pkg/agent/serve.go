@@ -25,15 +25,14 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
-	"github.com/fanout-io/fanout/internal/alpn"
-	"github.com/fanout-io/fanout/internal/drain"
+	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/halfopen"
-	"github.com/fanout-io/fanout/internal/liveness"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/issuer"
+	"github.com/fanout-io/fanout/internal/transport/alpn"
+	"github.com/fanout-io/fanout/internal/transport/halfopen"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -144,7 +143,7 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 		MaxHeaderBytes: 64 << 10,
 		ErrorLog:       slog.NewLogLogger(a.Logger.Handler(), slog.LevelDebug),
 	}
-	drain.Unused(server)
+	halfopen.CloseUnused(server)
 	g.Go(func() error {
 		var err error
 		if a.httpCert.Load() != nil {

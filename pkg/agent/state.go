@@ -14,19 +14,19 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/serving"
-	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/member"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
-	"github.com/fanout-io/fanout/pkg/agent/internal/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/upkeep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -135,10 +135,10 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) error {
 	}
 	a.registryCert = access.Cert
 	setup.RefusePushesUntilReplayed(access.Auth, a.member.CheckReplayed)
-	collection := &upkeep.Collection{
+	collection := &keeper.Collection{
 		Desired: a.desired, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
 	}
-	r, count := a.Config.Registry, upkeep.CollectionReporter(a.Metrics)
+	r, count := a.Config.Registry, keeper.CollectionReporter(a.Metrics)
 	a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
 		TLS: access.TLS, Auth: access.Auth, Env: a.env, Logger: a.Logger,
 		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.desired.Platforms,

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/sweep"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
 var errUnreadable = errors.New("the disk can't be read")
@@ -36,7 +36,7 @@ func testSweepFailsBeforeItBegins(t *testing.T) {
 	hq.shows("app/web:1", hq.push("app/web:1"))
 	deps := hq.sweeper.Deps
 	store := &unreadableValues{Store: deps.Store}
-	deps.Store, deps.Checks, deps.Stale = store, local.NewChecks(), work.NewNudge()
+	deps.Store, deps.Checks, deps.Stale = store, local.NewChecks(), wait.NewNotifier()
 
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup

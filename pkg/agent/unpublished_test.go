@@ -21,13 +21,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
-	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -54,7 +54,7 @@ func (l *live) pushBroken(ref string) string {
 		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
 	must(l.t, remote.Put(to, m, via(l.t)))
 	if l.Embedded == nil {
-		l.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	return registry.DigestOf(m)
 }
@@ -247,7 +247,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/app/other/") })
 	// A failed attempt to publish its referrers must not hide that.
 	hq.refs.BeginPublish(at("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
-	hq.Queue.Add(work.Key{Repository: "app/other", Tag: "1"})
+	hq.Queue.Add(queue.Key{Repository: "app/other", Tag: "1"})
 	eventually(t, "where reports the repository as unknown", func() error {
 		w, err := hq.whereIs("app/other:1")
 		if err != nil || w.GetSites()[0].GetState() != "unknown" || !strings.Contains(whereText(w), "Newer pushes are not known: s0 can't read it since") {
@@ -280,7 +280,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	hq.refs.BeginPublish(at("app/web:1"), refs.Change{Digest: web, Referrers: true})
 	digest := "sha256:" + strings.Repeat("a", 64)
 	hq.refs.NotePush(at("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
-	hq.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
+	hq.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "where names the push", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if err != nil || w.GetSites()[0].GetState() != refs.Unpublished ||
@@ -383,7 +383,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	remove := func(ref string) {
 		t.Helper()
 		must(t, hq.Registry.DeleteTag(t.Context(), at(ref).Repository, at(ref).Tag))
-		hq.Queue.Add(work.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		hq.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	hq.stage("prod/**")
 	for _, x := range []struct {
@@ -416,7 +416,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	// processes the tag meanwhile.
 	ref := at("app/going:1")
 	published(ref.String())
-	k := work.KeyOf(ref)
+	k := queue.KeyOf(ref)
 	must(t, hq.Queue.Take(t.Context(), k))
 	defer hq.Queue.Done(k, 0)
 	_, rec := hq.desired.Record(ref)

@@ -11,12 +11,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
 // verified returns the result of a verify, and its differences.
@@ -60,7 +60,7 @@ func testVerifyNotLookedAt(t *testing.T) {
 	}
 	g.refuses(nil)
 	must(t, gd.Registry.DeleteTag(t.Context(), "app/web", "1"))
-	gd.Agent.Queue.Add(work.Key{Repository: "app/web", Tag: "1"})
+	gd.Agent.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the difference is accepted", func() error {
 		done, diffs := gd.verified()
 		if done.GetState() != "accepted" || len(diffs) != 1 || !diffs[0].GetAccepted() ||

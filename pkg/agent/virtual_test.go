@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/world"
+	"github.com/fanout-io/fanout/internal/testing/world"
 )
 
 // bubbleGoroutines returns the stacks of the other goroutines in the caller's bubble, once they all wait.

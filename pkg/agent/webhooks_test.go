@@ -15,11 +15,11 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/metrics"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -29,7 +29,7 @@ func TestWebhooksRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		cfg, logger := &config.Config{}, slog.New(slog.NewTextHandler(&log, nil))
-		a := &Agent{Config: cfg, Counts: metrics.New(), Names: &naming.Names{}, webhookSecret: "Bearer right"}
+		a := &Agent{Config: cfg, Counts: telemetry.NewCounts(), Names: &naming.Names{}, webhookSecret: "Bearer right"}
 		a.publisher = &publish.Publisher{Deps: publish.Deps{Config: cfg, Counts: a.Counts, Logger: logger}}
 		a.publisher.Webhooks.Stored = time.Now()
 		a.doctor = &diagnose.Doctor{Config: cfg, Notifications: &a.publisher.Webhooks, PolledAt: a.publisher.PolledAt}
@@ -66,7 +66,7 @@ func TestWebhooksRefused(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		finds(diagnose.CheckWarn, "20 webhooks", "2000-01-01 00:00:00", "Authorization", "webhook.secretFile", "10.0.0.9")
-		if got := testutil.ToFloat64(a.Counts.Webhooks.WithLabelValues(metrics.RefusedSecret)); got != 20 {
+		if got := testutil.ToFloat64(a.Counts.Webhooks.WithLabelValues(telemetry.RefusedSecret)); got != 20 {
 			t.Errorf("%v are counted", got)
 		}
 		if n := strings.Count(log.String(), "level=WARN"); n != 1 || strings.Contains(log.String(), "wrong") {
@@ -80,7 +80,7 @@ func TestWebhooksRefused(t *testing.T) {
 
 		post("Bearer right", `{"events"`, http.StatusBadRequest)
 		finds(diagnose.CheckWarn, "1 webhook,", "not valid JSON", "/hooks/distribution")
-		if got := testutil.ToFloat64(a.Counts.Webhooks.WithLabelValues(metrics.RefusedInvalid)); got != 1 {
+		if got := testutil.ToFloat64(a.Counts.Webhooks.WithLabelValues(telemetry.RefusedInvalid)); got != 1 {
 			t.Errorf("%v are counted as invalid", got)
 		}
 		// The distribution registry repeats what is refused, and holds back all later events meanwhile.

@@ -25,11 +25,11 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/fanout-io/fanout/internal/deflate"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/ramdisk"
-	"github.com/fanout-io/fanout/internal/world"
-	"github.com/fanout-io/fanout/pkg/agent/internal/agenttest"
+	"github.com/fanout-io/fanout/internal/testing/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/internal/transport/deflate"
+	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )

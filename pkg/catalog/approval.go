@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 

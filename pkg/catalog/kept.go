@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/tagfilter"
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 

@@ -10,7 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record is live, expired, deleted or purged, and may be a pin. pkg/agent/internal/refs/DESIGN.md has the model.
+// A record is live, expired, deleted or purged, and may be a pin. pkg/agent/internal/site/refs/DESIGN.md has the model.
 
 // LifecycleLevel is the feature level from which records have a lifecycle.
 const LifecycleLevel = 5

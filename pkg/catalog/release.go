@@ -3,7 +3,7 @@ package catalog
 import (
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/bmatcuk/doublestar/v4"
 
-	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/origin"
-	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
 // This file has the rules for Config.Faults. Earlier releases accepted these files, so an agent must still start with

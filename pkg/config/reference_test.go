@@ -11,7 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/surface"
+	"github.com/fanout-io/fanout/internal/testing/surface"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 

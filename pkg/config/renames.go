@@ -6,8 +6,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/names/rename"
 )
 
 // maxRenames is the largest number of rules in registry.names, which are sent to other agents.

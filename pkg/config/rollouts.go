@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/origin"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
 // maxNotify is the largest number of addresses for notifications.
@@ -104,7 +104,7 @@ func (n Notify) Address() (string, error) {
 	if n.URLFile == "" {
 		return n.URL, nil
 	}
-	data, err := bounded.ReadFile(n.URLFile)
+	data, err := files.ReadFile(n.URLFile)
 	if err != nil {
 		return "", fmt.Errorf("reading notify.urlFile: %w", err)
 	}

@@ -14,10 +14,10 @@ import (
 	"github.com/bmatcuk/doublestar/v4"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/origin"
-	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
 // siteName matches the names that a site can have.

@@ -18,8 +18,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/capool"
-	"github.com/fanout-io/fanout/internal/redial"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/transport/redial"
 )
 
 const (
@@ -68,7 +68,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	conf := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
-		pool, err := capool.Read(cfg.CAFile)
+		pool, err := files.ReadCertPool(cfg.CAFile)
 		if err != nil {
 			return nil, err
 		}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/redial/redialtest"
+	"github.com/fanout-io/fanout/internal/transport/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )

@@ -1,6 +1,6 @@
 package harbor
 
-import "github.com/fanout-io/fanout/internal/shell"
+import "github.com/fanout-io/fanout/internal/text/phrase"
 
 // AgentConfig is where "fanoutctl harbor setup" looks for the agent's configuration.
 const AgentConfig = "/etc/fanout/fanoutd.yaml"
@@ -10,7 +10,7 @@ const AgentConfig = "/etc/fanout/fanoutd.yaml"
 func SetupCommand(url, config string, write bool) string {
 	command := "fanoutctl harbor setup --url " + url
 	if config != "" && config != AgentConfig {
-		command += " --config " + shell.Quote(config)
+		command += " --config " + phrase.ShellQuote(config)
 	}
 	if write {
 		command += " --write"

@@ -19,7 +19,7 @@ import (
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 
-	"github.com/fanout-io/fanout/internal/hosts"
+	"github.com/fanout-io/fanout/internal/names/hosts"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/hosts"
+	"github.com/fanout-io/fanout/internal/names/hosts"
 )
 
 // A site's certificate is valid for days, but its registry must serve also while the site is cut off for months. So

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
 // RotateCA replaces an authority by a new one, which the old one signs, so that those who trust the old one accept

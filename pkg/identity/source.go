@@ -15,7 +15,7 @@ import (
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 )
 
 const (
@@ -342,7 +342,7 @@ func checkTimes(cert *x509.Certificate, now time.Time) error {
 }
 
 func readPEM(what, path string) ([]byte, error) {
-	b, err := bounded.ReadFile(path)
+	b, err := files.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("loading identity: %s file: %w", what, err)
 	}

@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
 // writeFile replaces path atomically.

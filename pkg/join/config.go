@@ -15,9 +15,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/hosts"
-	"github.com/fanout-io/fanout/internal/origin"
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -209,7 +209,7 @@ func (s *Site) Config() ([]byte, error) {
 	}
 	var b bytes.Buffer
 	b.WriteString("# docs/configuration.md explains every key. Check the file after a change:\n# fanoutd --config " +
-		shell.Quote(file(ConfigFile)) + " --check\n")
+		phrase.ShellQuote(file(ConfigFile)) + " --check\n")
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
 	if err := enc.Encode(node); err != nil {

@@ -14,11 +14,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/atomicfile"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/internal/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
@@ -122,7 +122,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 
 // joined reports whether the site has its configuration.
 func (e *Enrollment) joined(file string) (bool, error) {
-	data, err := bounded.ReadFile(file)
+	data, err := files.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}

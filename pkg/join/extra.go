@@ -8,8 +8,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -19,7 +19,7 @@ var identityKeys = []string{"site", "group", "tls", "raft", "fabric"}
 // ReadSettings reads further keys of the configuration from a file. What the file says about directories, addresses to
 // listen on and the registry counts if nothing else is known.
 func (s *Site) ReadSettings(file string) error {
-	data, err := bounded.ReadFile(file)
+	data, err := files.ReadFile(file)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

@@ -4,8 +4,8 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )

@@ -10,7 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/pattern"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

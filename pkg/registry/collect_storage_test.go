@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	sums "github.com/fanout-io/fanout/internal/digests"
+	sums "github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )

@@ -3,7 +3,7 @@ package registry_test
 import (
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/redial/redialtest"
+	"github.com/fanout-io/fanout/internal/transport/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )

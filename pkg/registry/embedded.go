@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/redial"
+	"github.com/fanout-io/fanout/internal/transport/redial"
 	"github.com/fanout-io/fanout/pkg/registry/internal/embedded"
 )
 

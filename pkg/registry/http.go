@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/capool"
-	"github.com/fanout-io/fanout/internal/redial"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/transport/redial"
 )
 
 // outbound is the innermost transport: every request to the registry, its token service and the targets of
@@ -41,8 +41,8 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 	}
 	conf := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: cfg.InsecureSkipVerify}
 	if cfg.CAFile != "" {
-		pool, err := capool.Read(cfg.CAFile)
-		if errors.Is(err, capool.ErrEmpty) {
+		pool, err := files.ReadCertPool(cfg.CAFile)
+		if errors.Is(err, files.ErrNoCertificates) {
 			err = fmt.Errorf("%w: %w", err, ErrInvalid)
 		}
 		if err != nil {

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // apiMemory is how long a registry is known to lack the referrers API, so that an upgrade is noticed.

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/internal/wording"
 )
 
 const (

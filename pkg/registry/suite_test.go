@@ -12,7 +12,7 @@ import (
 	ggcr "github.com/google/go-containerregistry/pkg/registry"
 	"go.uber.org/goleak"
 
-	"github.com/fanout-io/fanout/internal/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/cputime"
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/testing/cputime"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 

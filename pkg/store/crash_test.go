@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/faultfs"
+	"github.com/fanout-io/fanout/internal/testing/faultfs"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/store/storetest"
 )

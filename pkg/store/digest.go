@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // key is the 32 bytes of a SHA-256 digest, or the SHA-256 of the text of a SHA-512 digest. So data stored by

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/faultfs"
+	"github.com/fanout-io/fanout/internal/testing/faultfs"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/store/storetest"
 	"github.com/google/go-cmp/cmp"

@@ -81,7 +81,7 @@
 // checkpoints. cache.db is discarded if it is damaged, or if the machine crashed while it was open.
 //
 // Both files reuse their free pages, and Open compacts one that is mostly free. Pages that were read do not stay
-// resident. See internal/boltfile.
+// resident. See internal/files/boltfile.
 //
 // # Concurrency
 //

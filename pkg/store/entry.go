@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // entry is a blob in the spool. After its removal from the spool it exists as long as a reader has it open.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // Ingest is the only writer of a blob. It ends with Commit, Abort or Close; later calls have no effect or

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/faultfs"
+	"github.com/fanout-io/fanout/internal/testing/faultfs"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // claim finds or creates the entry and makes the caller its writer.

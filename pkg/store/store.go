@@ -15,7 +15,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
-	"github.com/fanout-io/fanout/internal/boltfile"
+	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
 const (

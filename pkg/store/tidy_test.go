@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // maxWindow bounds the space that one window takes in the spool.

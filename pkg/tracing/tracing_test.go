@@ -19,7 +19,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.uber.org/goleak"
 
-	"github.com/fanout-io/fanout/internal/redial/redialtest"
+	"github.com/fanout-io/fanout/internal/transport/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 

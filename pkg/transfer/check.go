@@ -3,7 +3,7 @@ package transfer
 import (
 	"fmt"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
 	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
 )
 
 // link is the way from a source to a site, for tests in virtual time. All its connections share one queue. The

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"

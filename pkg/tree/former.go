@@ -8,7 +8,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/atomicfile"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )

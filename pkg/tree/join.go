@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/fanout-io/fanout/internal/wording"
+	"github.com/fanout-io/fanout/internal/text/wording"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )

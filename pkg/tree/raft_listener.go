@@ -15,7 +15,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/halfopen"
+	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
 const maxHandshakes = 64

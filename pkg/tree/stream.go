@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
 	"github.com/fanout-io/fanout/pkg/identity"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )

@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/grpc/peer"
 
-	"github.com/fanout-io/fanout/internal/liveness"
+	"github.com/fanout-io/fanout/internal/transport/liveness"
 )
 
 // A stream lives while a large message arrives. Pings alone don't keep it alive.

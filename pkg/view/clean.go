@@ -3,7 +3,7 @@ package view
 import (
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
 // Clean makes untrusted text safe to print: it replaces control characters, and with them escape sequences,

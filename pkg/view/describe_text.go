@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/states"
 )
 
 // described writes lines with a name and a value, and sections with a heading.

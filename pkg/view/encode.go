@@ -8,7 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
 // JSON writes a document, indented or on one line.

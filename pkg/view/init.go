@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // FirstSite is the document of `init`.
@@ -48,8 +48,8 @@ func (d FirstSite) Text(Style) string {
 	}
 	if d.PasswordFile != "" {
 		b.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
-			shell.Quote(filepath.Join(filepath.Dir(d.Config), "ca.crt")) + " " + shell.Quote("/etc/docker/certs.d/"+d.Registry+"/ca.crt") +
-			"\n  docker login " + shell.Quote(d.Registry) + " -u " + d.User + " --password-stdin < " + shell.Quote(d.PasswordFile) + "\n\n")
+			phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt")) + " " + phrase.ShellQuote("/etc/docker/certs.d/"+d.Registry+"/ca.crt") +
+			"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User + " --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
 	}
 	if d.Registry != "" && d.Image != "" {
 		_, host, found := strings.Cut(d.Registry, "://")
@@ -75,7 +75,7 @@ func (d FirstSite) Text(Style) string {
 	if d.Shadow {
 		url := "URL"
 		if d.RegistryType == "harbor" {
-			url = shell.Quote(d.Registry)
+			url = phrase.ShellQuote(d.Registry)
 		}
 		b.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
 			"replication:\n\n  fanoutctl shadow report --url " + url + "\n")

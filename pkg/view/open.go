@@ -1,6 +1,6 @@
 package view
 
-import "github.com/fanout-io/fanout/internal/phrase"
+import "github.com/fanout-io/fanout/internal/text/phrase"
 
 // maxWarnedSites is how many sites a warning names.
 const maxWarnedSites = 5

@@ -3,7 +3,7 @@ package view
 import (
 	"fmt"
 
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // PublishWait is the result of publish --wait with --group, --min, --skip-offline or --staged.

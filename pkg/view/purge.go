@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/cheggaaa/pb/v3"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // The text of a Seed names this many problems and refs. The JSON has all.

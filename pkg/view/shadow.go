@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // Cutover is the document of `harbor cutover`.

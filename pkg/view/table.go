@@ -6,7 +6,7 @@ import (
 
 	"github.com/cheggaaa/pb/v3"
 
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/states"
 )
 
 // Style describes how a text is shown.

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/phrase"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // Text returns the state of the ref at each site, or the tags if no tag was given.

@@ -3,7 +3,7 @@ package view
 import (
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/phrase"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // maxTodos is the largest number of listed actions.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

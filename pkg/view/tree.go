@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/states"
 )
 
 // Picture is a Tree with the options for its text. As a document, it is the whole tree.

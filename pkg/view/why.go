@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

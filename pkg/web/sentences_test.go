@@ -17,29 +17,29 @@ import (
 
 // spoken are the sources of sentences that reach the page.
 var spoken = []string{
-	"agent/internal/overview/purge.go", "agent/internal/budgets/route.go",
+	"agent/internal/status/overview/purge.go", "agent/internal/link/budgets/route.go",
 	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",
 	"reconcile/merge.go", "tree/group_health.go",
-	"agent/internal/report/health.go", "agent/internal/desired/record.go", "agent/internal/overview/unpublished.go",
-	"agent/internal/overview/where.go", "agent/internal/publish/unpublished.go", "agent/internal/refs/unpublished.go",
-	"agent/internal/admin/why.go", "agent/internal/causes/waits.go", "agent/internal/deliver/ahead.go",
-	"agent/internal/deliver/rollout.go", "agent/internal/deliver/sets.go", "agent/internal/deliver/phases.go",
-	"agent/internal/diagnose/verdict.go", "agent/internal/diagnose/why.go", "agent/internal/status/confirm.go",
+	"agent/internal/status/report/health.go", "agent/internal/site/desired/record.go", "agent/internal/status/overview/unpublished.go",
+	"agent/internal/status/overview/where.go", "agent/internal/replicate/publish/unpublished.go", "agent/internal/site/refs/unpublished.go",
+	"agent/internal/api/admin/why.go", "agent/internal/status/causes/waits.go", "agent/internal/replicate/deliver/ahead.go",
+	"agent/internal/replicate/deliver/rollout.go", "agent/internal/replicate/deliver/sets.go", "agent/internal/replicate/deliver/phases.go",
+	"agent/internal/status/diagnose/verdict.go", "agent/internal/status/diagnose/why.go", "agent/internal/status/confirm.go",
 	"agent/internal/status/describe.go", "agent/internal/status/purge.go", "agent/internal/status/signature.go",
-	"agent/internal/overview/problems.go", "view/unread.go",
+	"agent/internal/status/overview/problems.go", "view/unread.go",
 	"agent/internal/rollout/again.go", "agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
-	"agent/internal/causes/causes.go", "agent/internal/causes/explainer.go",
+	"agent/internal/status/causes/causes.go", "agent/internal/status/causes/explainer.go",
 }
 
 // failing are the sources of errors that reach the page: those of connections, of the checks of a rollout, of a group
 // without a root, and of requests that the page sends.
 var failing = []string{
-	"../internal/wording/wording.go", "agent/internal/rollout/baseline.go", "agent/internal/rollout/check.go", "agent/internal/rollout/measure.go",
+	"../internal/text/wording/wording.go", "agent/internal/rollout/baseline.go", "agent/internal/rollout/check.go", "agent/internal/rollout/measure.go",
 	"catalog/rollout_back.go", "catalog/rollout_steer.go", "access/access.go", "access/people.go",
-	"agent/internal/forward/forward.go", "agent/internal/overview/names.go", "tree/authorize.go", "tree/join.go",
+	"agent/internal/api/forward/forward.go", "agent/internal/status/overview/names.go", "tree/authorize.go", "tree/join.go",
 	"tree/parent_link.go", "web/readers.go",
 }
 

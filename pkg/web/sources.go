@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/pasted"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/surface"
+	"github.com/fanout-io/fanout/internal/testing/surface"
 )
 
 // TestSurface: the routes stay compatible with scripts.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/bmatcuk/doublestar/v4"
 
-	glob "github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/rename"
+	glob "github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

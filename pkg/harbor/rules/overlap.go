@@ -3,7 +3,7 @@ package rules
 import (
 	"slices"
 
-	glob "github.com/fanout-io/fanout/internal/pattern"
+	glob "github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
 	"github.com/fanout-io/fanout/pkg/registry"

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	patterns "github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/tagfilter"
+	patterns "github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

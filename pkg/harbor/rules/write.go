@@ -5,7 +5,7 @@ import (
 	"path"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
@@ -65,7 +65,7 @@ func (s *settings) head(b *strings.Builder) {
 	comment("", "Site "+p.name+" of group "+p.path()+", as Harbor's replication rules have it.")
 	if p.group.top && p == p.group.places[0] {
 		comment("", "Use it when the site is made. If that is on another machine, copy this file to it first:")
-		command("fanoutctl init --site " + p.name + " --settings " + shell.Quote(path.Join(s.dir, file)))
+		command("fanoutctl init --site " + p.name + " --settings " + phrase.ShellQuote(path.Join(s.dir, file)))
 		s.nameIsFree(b)
 		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent. Then run:")
 		command("fanoutctl publish --existing")

@@ -24,9 +24,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/callerr"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/internal/proxydial"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
+	"github.com/fanout-io/fanout/internal/transport/proxydial"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"

@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
-	"github.com/fanout-io/fanout/internal/callerr"
-	"github.com/fanout-io/fanout/internal/proxydial"
-	"github.com/fanout-io/fanout/internal/wording"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
+	"github.com/fanout-io/fanout/internal/transport/proxydial"
 	"github.com/fanout-io/fanout/pkg/identity"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/harborrights"
-	"github.com/fanout-io/fanout/internal/harborversion"
+	"github.com/fanout-io/fanout/internal/install/harborrights"
+	"github.com/fanout-io/fanout/internal/install/harborversion"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"

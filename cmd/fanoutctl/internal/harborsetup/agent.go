@@ -8,8 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/abspath"
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -28,10 +27,10 @@ type agent struct {
 // readAgent reads a configuration, and the password that it names. The configuration need not exist.
 func readAgent(file, harborURL string, env func(string) (string, bool)) (a agent, err error) {
 	a = agent{file: file, config: &config.Config{}}
-	if err := abspath.Resolve(&a.file); err != nil {
+	if err := files.Abs(&a.file); err != nil {
 		return a, err
 	}
-	text, err := bounded.ReadFile(a.file)
+	text, err := files.ReadFile(a.file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, nil
 	}
@@ -45,7 +44,7 @@ func readAgent(file, harborURL string, env func(string) (string, bool)) (a agent
 	url, _ := harbor.CleanURL(r.URL) // an embedded registry has none
 	a.text, a.username, a.here = text, r.Username, url == harborURL
 	if r.PasswordFile != "" {
-		err = abspath.Resolve(&r.PasswordFile)
+		err = files.Abs(&r.PasswordFile)
 		a.password = readSecret(r.PasswordFile)
 	}
 	return a, err

@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/atomicfile"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
 // secretFile is a file for a secret, as it was read.
@@ -20,7 +20,7 @@ type secretFile struct {
 }
 
 func readSecret(path string) secretFile {
-	b, err := bounded.ReadFile(path)
+	b, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}

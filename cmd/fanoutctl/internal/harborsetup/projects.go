@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/pattern"
-	"github.com/fanout-io/fanout/internal/tagrules"
+	"github.com/fanout-io/fanout/internal/install/tagrules"
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )

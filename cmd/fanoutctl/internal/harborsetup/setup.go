@@ -18,9 +18,9 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/abspath"
-	"github.com/fanout-io/fanout/internal/service"
-	"github.com/fanout-io/fanout/internal/tagrules"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/install/tagrules"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -153,7 +153,7 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 		return t, &advice.Problem{What: "--webhook " + t.hook + " is not an address for Harbor's webhooks",
 			Hint: "Write http://HOST:PORT" + harbor.HookPath + ".", Usage: true}
 	}
-	return t, abspath.Resolve(&t.passwordFile, &t.caFile, &t.hookSecretFile)
+	return t, files.Abs(&t.passwordFile, &t.caFile, &t.hookSecretFile)
 }
 
 // CAFile returns the authority that a client for this Harbor must trust, or "" for those of the system.

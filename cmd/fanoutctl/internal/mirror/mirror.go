@@ -14,9 +14,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/atomicfile"
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/rename"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -69,7 +69,7 @@ func (m *Mirror) warn(format string, args ...any) {
 func (m *Mirror) Write(dir string) error {
 	for _, f := range m.Files {
 		path := filepath.Join(dir, f.Path)
-		old, err := bounded.ReadFile(path)
+		old, err := files.ReadFile(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

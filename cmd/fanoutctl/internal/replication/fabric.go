@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rename"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"

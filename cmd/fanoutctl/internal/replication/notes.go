@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/phrase"
-	"github.com/fanout-io/fanout/internal/rename"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/shell"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -310,7 +310,7 @@ func (s *state) undoCommand(t takeover) string {
 			url = address
 		}
 	}
-	return cutoverCommand(shell.Quote(name), url) + " --undo"
+	return cutoverCommand(phrase.ShellQuote(name), url) + " --undo"
 }
 
 func cutoverCommand(names, url string) string {

@@ -3,7 +3,7 @@ package replication
 import (
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/tagfilter"
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
 	"github.com/fanout-io/fanout/pkg/view"

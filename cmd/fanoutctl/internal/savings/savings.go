@@ -11,9 +11,9 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/layerdelta"
-	"github.com/fanout-io/fanout/internal/recompress"
+	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/delta/recompress"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"

@@ -15,9 +15,9 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/layerdelta"
-	"github.com/fanout-io/fanout/internal/pasted"
-	"github.com/fanout-io/fanout/internal/wording"
+	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/view"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"

@@ -24,8 +24,8 @@ import (
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/fanout-io/fanout/internal/digests"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"

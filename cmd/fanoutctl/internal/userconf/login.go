@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 )
 
 // Login is a login with OpenID Connect. It is good for the agents of one trust domain, and no others get its tokens.
@@ -33,7 +33,7 @@ func LoginPath(env func(string) string, trustDomain string) string {
 
 // LoadLogin reads a login; nil: there is none.
 func LoadLogin(path string) (*Login, error) {
-	b, err := bounded.ReadFile(path)
+	b, err := files.ReadFile(path)
 	if path == "" || errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

@@ -18,8 +18,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
 // ErrNoContext means that there is no context with that name.
@@ -65,7 +65,7 @@ func Load(path string) (*File, error) {
 	if path == "" {
 		return empty, nil
 	}
-	b, err := bounded.ReadFile(path)
+	b, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return empty, nil
 	}

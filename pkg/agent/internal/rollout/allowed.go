@@ -10,8 +10,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/auth/origin"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/origin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )

@@ -10,9 +10,9 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -38,7 +38,7 @@ func CallBelow[Req, Res any](
 	if err == nil {
 		return resp, nil
 	}
-	code, text := status.Code(err), words.CallError(err)
+	code, text := status.Code(err), wording.Of(err)
 	switch {
 	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
 		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+

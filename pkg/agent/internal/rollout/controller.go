@@ -13,7 +13,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -100,7 +100,7 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 			snap = c.Catalog()
 		}
 		observed(snap)
-		if groups := c.observeAll(ctx, snap); !work.Sleep(ctx, pauseFor(groups)) {
+		if groups := c.observeAll(ctx, snap); !wait.Sleep(ctx, pauseFor(groups)) {
 			return
 		}
 		select {

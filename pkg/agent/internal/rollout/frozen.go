@@ -15,9 +15,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/states"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -161,7 +161,7 @@ func (c *Controller) askException(ctx context.Context, group, by string, x *cata
 		s.busy, s.next = false, time.Now().Add(exceptionAgain)
 		why := ""
 		if err != nil {
-			why = words.CallError(err)
+			why = wording.Of(err)
 		}
 		if code := status.Code(err); code == codes.FailedPrecondition || code == codes.InvalidArgument {
 			s.next = time.Now().Add(exceptionRefused)

@@ -6,11 +6,10 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/capool"
+	"github.com/fanout-io/fanout/internal/auth/origin"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/origin"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -35,7 +34,7 @@ func loginFor(list []config.CheckLogin, req *http.Request) *config.CheckLogin {
 func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.Response, error) {
 	t := newCheckTransport(e)
 	if l.CAFile != "" {
-		pool, err := capool.Read(l.CAFile)
+		pool, err := files.ReadCertPool(l.CAFile)
 		if err != nil {
 			return nil, notAsked("rollouts.logins: " + err.Error())
 		}
@@ -45,7 +44,7 @@ func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.R
 	if req.Response != nil || file == "" {
 		return t.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
 	}
-	data, err := bounded.ReadFile(file)
+	data, err := files.ReadFile(file)
 	secret := textfile.Value(data)
 	if err == nil && secret == "" { // while it is being replaced
 		err = errors.New(file + " is empty")

@@ -16,7 +16,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/condition"
+	"github.com/fanout-io/fanout/internal/rules/condition"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

@@ -19,10 +19,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fanout-io/fanout/internal/bounded"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/textfile"
-	"github.com/fanout-io/fanout/pkg/agent/internal/work"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -104,7 +105,7 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 				if n.SecretFile == "" {
 					return "", nil
 				}
-				b, err := bounded.ReadFile(n.SecretFile)
+				b, err := files.ReadFile(n.SecretFile)
 				if err != nil {
 					return "", fmt.Errorf("reading notify.secretFile: %w", err)
 				}
@@ -196,7 +197,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		wait := work.Delay(n.env, failures, noticeBackoffMax, 0)
+		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
 		failures++
 		if errors.As(err, new(refusal)) {
 			refusals++
@@ -205,9 +206,9 @@ func (n *notifier) Run(ctx context.Context) {
 			n.drop(id, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", id, "error", err, "retry_in", wait)
+			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", id, "error", err, "retry_in", pause)
 		}
-		if !work.Sleep(ctx, wait) {
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -243,7 +244,7 @@ func (n *notifier) sendPaced(ctx context.Context, next notice) error {
 		return n.send(ctx, next)
 	}
 	if len(n.requests) == limit {
-		if !work.Sleep(ctx, time.Until(n.requests[0].Add(time.Minute+time.Second))) {
+		if !wait.Sleep(ctx, time.Until(n.requests[0].Add(time.Minute+time.Second))) {
 			return ctx.Err()
 		}
 		n.requests = n.requests[1:]

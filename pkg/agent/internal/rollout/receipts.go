@@ -14,7 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -201,5 +201,5 @@ func unconfirmed(site string, err error) string {
 		return "the agent of " + site + ", or one on the route to it, is too old to sign receipts: upgrade it, or set " +
 			"trust.records: verify at headquarters"
 	}
-	return "no signed receipt of " + site + ": " + words.CallError(err)
+	return "no signed receipt of " + site + ": " + wording.Of(err)
 }

@@ -15,7 +15,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -62,7 +62,7 @@ type Config struct {
 	OtherHistory func(*treev1.GroupHealth) bool
 	// Manifest reads a manifest that this site has stored.
 	Manifest   func(digest string) (store.Manifest, error)
-	Promotions *promoted.Index
+	Promotions *desired.Promotions
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.

@@ -13,7 +13,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -30,11 +30,11 @@ type signatures struct {
 	propose  func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger   *slog.Logger
 	// promotions are followed as long as a site shows their image.
-	promotions *promoted.Index
+	promotions *desired.Promotions
 
-	seen   uint64                // the revision up to which the catalog was processed
-	placed map[promoted.Key]bool // those whose signatures were looked for
-	under  map[string][]string   // by image: the digests that signatures may name
+	seen   uint64                        // the revision up to which the catalog was processed
+	placed map[desired.PromotionKey]bool // those whose signatures were looked for
+	under  map[string][]string           // by image: the digests that signatures may name
 }
 
 // maxUnder bounds the images in under.
@@ -139,17 +139,17 @@ func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (chang
 }
 
 // publisher returns the publisher of what follows from a promotion.
-func publisher(p promoted.Promotion) string { return "rollout/" + p.Rollout }
+func publisher(p desired.Promotion) string { return "rollout/" + p.Rollout }
 
 // missing returns what is to be published, and the promotions whose signatures were looked for.
-func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[promoted.Key]bool) {
+func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[desired.PromotionKey]bool) {
 	asked := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
 		if ref := (catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); p != nil && !asked[ref] {
 			todo, asked[ref] = append(todo, wanted{p, by}), true
 		}
 	}
-	follow := func(p promoted.Promotion, signed []string) {
+	follow := func(p desired.Promotion, signed []string) {
 		for _, digest := range signed {
 			for _, rec := range tagsOf(snap, p.From.Repository, digest) {
 				add(s.tagAt(snap, rec, p), publisher(p))
@@ -158,10 +158,12 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 	}
 	changed, signed := s.changed(snap)
 	if placed = maps.Clone(s.placed); placed == nil {
-		placed = map[promoted.Key]bool{}
+		placed = map[desired.PromotionKey]bool{}
 	}
-	maps.DeleteFunc(placed, func(k promoted.Key, _ bool) bool { return changed[k.From.Repository] || changed[k.To.Repository] })
-	images, refs := map[string][]promoted.Promotion{}, map[catalog.Ref][]promoted.Promotion{}
+	maps.DeleteFunc(placed, func(k desired.PromotionKey, _ bool) bool {
+		return changed[k.From.Repository] || changed[k.To.Repository]
+	})
+	images, refs := map[string][]desired.Promotion{}, map[catalog.Ref][]desired.Promotion{}
 	for _, p := range s.promotions.Of(snap, changed) {
 		placed[p.Key()] = true
 		refs[p.From], refs[p.To] = append(refs[p.From], p), append(refs[p.To], p)
@@ -213,7 +215,7 @@ func (s *signatures) changed(snap *catalog.Snapshot) (changed, signed map[string
 
 // news yields the records that have changed since the last time. The first time only those of promotions and those with
 // releases matter. Rollouts would wait for seconds after each election if all were decoded.
-func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]promoted.Promotion) iter.Seq[*catalogv1.Record] {
+func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion) iter.Seq[*catalogv1.Record] {
 	if s.seen > 0 {
 		return snap.Since(s.seen)
 	}
@@ -229,7 +231,7 @@ func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]promote
 
 // tagAt returns the publish of a signature tag in the repository to which its image was promoted; nil if that has it, or
 // has another one that did not come from the source.
-func (s *signatures) tagAt(snap *catalog.Snapshot, rec *catalogv1.Record, p promoted.Promotion) *catalogv1.Publish {
+func (s *signatures) tagAt(snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion) *catalogv1.Publish {
 	to := catalog.Ref{Repository: p.To.Repository, Tag: rec.GetTag()}
 	held, _ := snap.Get(to)
 	from := catalog.Project(rec, s.own)
@@ -258,7 +260,7 @@ func (s *signatures) publishOf(rec, held *catalogv1.Record, to catalog.Ref) *cat
 
 // referrersAt returns the publish of referrers that an image got at its source since it was promoted; nil: there are
 // none, or headquarters does not show the image.
-func (s *signatures) referrersAt(snap *catalog.Snapshot, p promoted.Promotion) *catalogv1.Publish {
+func (s *signatures) referrersAt(snap *catalog.Snapshot, p desired.Promotion) *catalogv1.Publish {
 	source, _ := snap.Get(p.From)
 	held, _ := snap.Get(p.To)
 	digest := p.Target.GetDigest()

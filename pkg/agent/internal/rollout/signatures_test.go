@@ -13,8 +13,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/promoted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -33,7 +33,7 @@ func newSignedCatalog(t *testing.T) *signedCatalog {
 	index := store.Manifest{MediaType: registry.MediaTypeOCIIndex, Digest: digestNew,
 		Content: []byte(`{"schemaVersion":2,"manifests":[{"digest":"` + digestOld + `","size":1,"mediaType":"` + registry.MediaTypeOCIManifest + `"}]}`)}
 	c.signatures = &signatures{own: "hq", logger: slog.New(slog.DiscardHandler), propose: c.propose,
-		promotions: &promoted.Index{},
+		promotions: &desired.Promotions{},
 		manifest: func(digest string) (store.Manifest, error) {
 			if digest == digestNew {
 				return index, nil
@@ -265,7 +265,7 @@ func TestSignatures_AfterManyRollouts(t *testing.T) {
 		t.Errorf("a signature after the rollout was archived: %q", got)
 	}
 	c.push("stage/web", tags[2], number("b"))
-	c.signatures = &signatures{own: "hq", logger: c.logger, propose: c.propose, manifest: c.manifest, promotions: &promoted.Index{}}
+	c.signatures = &signatures{own: "hq", logger: c.logger, propose: c.propose, manifest: c.manifest, promotions: &desired.Promotions{}}
 	if a, b := c.shows("prod/web", tags[2]), c.shows("prod/web", tags[1]); a != number("b") || b != "" {
 		t.Errorf("under a new root: %q, and what was deleted: %q", a, b)
 	}

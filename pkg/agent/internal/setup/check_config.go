@@ -14,9 +14,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
-	"github.com/fanout-io/fanout/pkg/agent/internal/faults"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -46,7 +46,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 			"the group will not take labels, subscribe, publish and drift from this file: %v", err)})
 	}
 	if file := cfg.Webhook.SecretFile; file != "" {
-		if secret, err := bounded.ReadFile(file); err == nil && textfile.Value(secret) == "" {
+		if secret, err := files.ReadFile(file); err == nil && textfile.Value(secret) == "" {
 			warnings = append(warnings, config.Warning{Fix: "write the secret into it", Problem: fmt.Sprintf(
 				"webhook.secretFile %s is empty, so notifications are taken from anybody", file)})
 		}

@@ -4,9 +4,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/textfile"
-	"github.com/fanout-io/fanout/pkg/agent/internal/desired"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -34,7 +34,7 @@ func ConfiguredRegistry(r config.Registry) registry.Config {
 	}
 	if r.PasswordFile != "" {
 		rc.Password = func() (string, error) {
-			b, err := bounded.ReadFile(r.PasswordFile)
+			b, err := files.ReadFile(r.PasswordFile)
 			return textfile.Value(b), err
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -17,8 +17,8 @@ func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 	if t.Cert == "" {
 		return nil, nil
 	}
-	chain, certErr := bounded.ReadFile(t.Cert)
-	key, keyErr := bounded.ReadFile(t.Key)
+	chain, certErr := files.ReadFile(t.Cert)
+	key, keyErr := files.ReadFile(t.Key)
 	cert, err := tls.X509KeyPair(chain, key)
 	err = cmp.Or(certErr, keyErr, err)
 	if err != nil {

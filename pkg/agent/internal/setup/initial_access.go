@@ -3,7 +3,7 @@ package setup
 import (
 	"fmt"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/plan"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -15,7 +15,7 @@ func LoadInitialAccess(cfg *config.Config) (*catalogv1.Access, error) {
 	if file == "" {
 		return nil, nil
 	}
-	data, err := bounded.ReadFile(file)
+	data, err := files.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("access.initial: %w", err)
 	}

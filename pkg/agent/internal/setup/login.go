@@ -3,10 +3,10 @@ package setup
 import (
 	"fmt"
 
-	"github.com/fanout-io/fanout/internal/bounded"
+	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/login"
-	"github.com/fanout-io/fanout/internal/textfile"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -20,7 +20,7 @@ func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
 	c := login.Config{Issuer: o.Issuer, ClientID: o.ClientID, CAFile: o.CAFile, UsernameClaim: o.UsernameClaim,
 		TeamsClaim: o.TeamsClaim, Env: e}
 	if o.ClientSecretFile != "" {
-		secret, err := bounded.ReadFile(o.ClientSecretFile)
+		secret, err := files.ReadFile(o.ClientSecretFile)
 		if err != nil {
 			return nil, fmt.Errorf("reading oidc.clientSecretFile: %w", err)
 		}

@@ -9,15 +9,14 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/grouppath"
-	"github.com/fanout-io/fanout/internal/hosts"
-	"github.com/fanout-io/fanout/internal/htpasswd"
-	"github.com/fanout-io/fanout/internal/reread"
-	"github.com/fanout-io/fanout/internal/serving"
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/words"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -43,7 +42,7 @@ func LoadRegistryAccess(
 		return a, nil
 	}
 	if r.TLS.Cert != "" {
-		pair, err := reread.New(log, func(contents [][]byte) (*tls.Certificate, error) {
+		pair, err := files.NewReloaded(log, func(contents [][]byte) (*tls.Certificate, error) {
 			cert, err := tls.X509KeyPair(contents[0], contents[1])
 			return &cert, err
 		}, r.TLS.Cert, r.TLS.Key)
@@ -91,7 +90,7 @@ func RefusePushesUntilReplayed(auth *registry.EmbeddedAuth, checkReplayed func()
 	check := auth.Certificate
 	auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
 		if err := checkReplayed(); push && err != nil {
-			return errors.New(words.CallError(err))
+			return errors.New(wording.Of(err))
 		}
 		return check(cs, repository, push)
 	}
@@ -118,7 +117,7 @@ func checkUsers(file string) error {
 	if file == "" {
 		return nil
 	}
-	content, err := bounded.ReadFile(file)
+	content, err := files.ReadFile(file)
 	if err == nil {
 		_, err = htpasswd.Parse(file, content)
 	}

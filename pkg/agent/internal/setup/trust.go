@@ -6,9 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/bounded"
-	"github.com/fanout-io/fanout/internal/reread"
-	"github.com/fanout-io/fanout/pkg/agent/internal/calls"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -26,7 +25,7 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (t tree.Trust, err error) {
 	if c.Root == "" {
 		return t, nil
 	}
-	data, err := bounded.ReadFile(c.Root)
+	data, err := files.ReadFile(c.Root)
 	if err != nil {
 		return t, fmt.Errorf("reading trust.root: %w", err)
 	}
@@ -37,7 +36,7 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (t tree.Trust, err error) {
 	if c.Key == "" {
 		return t, nil
 	}
-	file, err := reread.New(log, func(contents [][]byte) (k signingKey, err error) {
+	file, err := files.NewReloaded(log, func(contents [][]byte) (k signingKey, err error) {
 		k.signer, k.document, _, err = trust.DecodeSigning(t.Roots, contents[0])
 		return k, err
 	}, c.Key)

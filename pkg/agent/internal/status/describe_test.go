@@ -3,7 +3,7 @@ package status
 import (
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
 // TestCorrectReported: a site with an earlier version does not know some kinds of content. Its report is

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/budget"
-	"github.com/fanout-io/fanout/pkg/agent/internal/budgets"
+	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 )
 
 // FastLink stands in for a capacity that is not known, in bytes per second. The estimate is then a lower bound.

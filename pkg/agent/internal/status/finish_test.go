@@ -6,7 +6,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/budget"
+	"github.com/fanout-io/fanout/internal/rules/budget"
 )
 
 func TestFinish(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/states"
-	"github.com/fanout-io/fanout/pkg/agent/internal/causes"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
 // Referrers are part of an image's record. But a signature with cosign's tag has a record of its own, and an image is

@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/htpasswd"
-	"github.com/fanout-io/fanout/internal/reread"
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
 
@@ -28,7 +28,7 @@ type Auth struct {
 // they also get without a password.
 type gate struct {
 	Auth
-	users  *reread.Value[*htpasswd.Users] // nil: no passwords
+	users  *files.Reloaded[*htpasswd.Users] // nil: no passwords
 	tokens tokens
 	log    *slog.Logger
 }
@@ -39,7 +39,7 @@ func newGate(auth Auth, secret string, log *slog.Logger) (*gate, error) {
 		return g, nil
 	}
 	var err error
-	g.users, err = reread.New(log, func(contents [][]byte) (*htpasswd.Users, error) {
+	g.users, err = files.NewReloaded(log, func(contents [][]byte) (*htpasswd.Users, error) {
 		return htpasswd.Parse(auth.Htpasswd, contents[0])
 	}, auth.Htpasswd)
 	return g, err

@@ -25,8 +25,8 @@ import (
 	_ "github.com/distribution/distribution/v3/registry/storage/driver/filesystem"
 	"github.com/sirupsen/logrus"
 
-	"github.com/fanout-io/fanout/internal/drain"
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
 const shutdownTimeout = 5 * time.Second
@@ -199,7 +199,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		Handler: handler, ConnContext: markOwn, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute,
 		ErrorLog: slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
 	}
-	drain.Unused(server)
+	halfopen.CloseUnused(server)
 	collectCtx, stopCollecting := context.WithCancel(ctx)
 	collected := make(chan struct{})
 	go func() {

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/redial"
+	"github.com/fanout-io/fanout/internal/transport/redial"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )

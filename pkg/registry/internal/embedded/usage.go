@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/digests"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
 

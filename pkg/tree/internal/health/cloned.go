@@ -9,7 +9,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/states"
 )
 
 // SetCloned sets the sites and groups that several agents claim to be, each with the reason for readers. It replaces

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/states"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )

@@ -9,7 +9,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
-	"github.com/fanout-io/fanout/internal/boltfile"
+	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
 // File is the raft log's file. The log grows to the size of a snapshot, so its pages must not stay resident.

@@ -1,0 +1,86 @@
+// Package htpasswd reads files of users and bcrypt hashes, as "htpasswd -B" writes them, and verifies passwords.
+package htpasswd
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/fanout-io/fanout/internal/files/textfile"
+)
+
+// MaxCost is the highest cost of a hash. Verifying one takes about a second.
+const MaxCost = 14
+
+// Users are the users of a file.
+type Users struct {
+	hashes map[string][]byte
+	// decoy is verified for unknown users, so that an answer takes as long as for others.
+	decoy []byte
+	verifier
+}
+
+// Parse reads a file. name is its name in errors, which are joined, one per line.
+func Parse(name string, data []byte) (*Users, error) {
+	text, flaw := textfile.Decode(data)
+	if flaw != nil {
+		return nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	}
+	u := &Users{hashes: map[string][]byte{}, verifier: newVerifier()}
+	lines := map[string]int{}
+	var errs []error
+	for i, line := range strings.Split(string(text), "\n") {
+		line = strings.TrimSpace(line)
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		user, hash, err := parseLine(name, line)
+		if first := lines[user]; err == nil && first > 0 {
+			err = fmt.Errorf("%s is also in line %d; remove one of the two", user, first)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s:%d: %w", name, i+1, err))
+			continue
+		}
+		lines[user], u.hashes[user], u.decoy = i+1, hash, hash
+	}
+	if len(errs) == 0 && len(u.hashes) == 0 {
+		errs = append(errs, fmt.Errorf("%s: has no users; add one with: htpasswd -B %s NAME", name, name))
+	}
+	return u, errors.Join(errs...)
+}
+
+func parseLine(file, line string) (user string, hash []byte, err error) {
+	user, text, ok := strings.Cut(line, ":")
+	if !ok || user == "" {
+		return "", nil, fmt.Errorf("is not NAME:HASH; write the line with: htpasswd -B %s NAME", file)
+	}
+	fix := fmt.Sprintf("write it again with: htpasswd -B %s %s", file, user)
+	if kind := otherHash(text); kind != "" {
+		return "", nil, fmt.Errorf("the password of %s is %s, which is not safe enough; %s", user, kind, fix)
+	}
+	cost, err := bcrypt.Cost([]byte(text))
+	switch {
+	case err != nil || len(text) != 60:
+		return "", nil, fmt.Errorf("the bcrypt hash of %s is not complete; %s", user, fix)
+	case cost > MaxCost:
+		return "", nil, fmt.Errorf("the hash of %s has cost %d, so each login would take too long; use at most %d: "+
+			"htpasswd -B -C 10 %s %s", user, cost, MaxCost, file, user)
+	}
+	return user, []byte(text), nil
+}
+
+// otherHash returns the kind of a hash that is not bcrypt.
+func otherHash(text string) string {
+	for _, k := range []struct{ prefix, kind string }{
+		{"$2", ""}, {"$apr1$", "an MD5 hash"}, {"$1$", "an MD5 hash"}, {"{SHA}", "a SHA-1 hash"},
+		{"$5$", "a SHA-256 hash"}, {"$6$", "a SHA-512 hash"},
+	} {
+		if strings.HasPrefix(text, k.prefix) {
+			return k.kind
+		}
+	}
+	return "not a bcrypt hash"
+}

@@ -1,0 +1,183 @@
+package login
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// ErrNoDeviceFlow means that the issuer can't log in a machine without a browser.
+var ErrNoDeviceFlow = errors.New("it has no login for devices")
+
+// Tokens are what a login gives.
+type Tokens struct {
+	ID      string
+	Refresh string // empty: the issuer gives none, and the login ends with the ID token
+}
+
+// Attempt is a login in a browser that has begun.
+type Attempt struct {
+	URL   string // where the person logs in
+	State string // comes back with the answer
+
+	nonce, verifier string
+	conf            *oauth2.Config
+}
+
+// Begin starts a login. The issuer sends the browser back to the address redirect.
+func (p *Provider) Begin(ctx context.Context, redirect string) (*Attempt, error) {
+	conf, err := p.oauth(ctx, redirect)
+	if err != nil {
+		return nil, err
+	}
+	a := &Attempt{State: oauth2.GenerateVerifier(), nonce: oauth2.GenerateVerifier(), verifier: oauth2.GenerateVerifier(), conf: conf}
+	a.URL = conf.AuthCodeURL(a.State, oauth2.AccessTypeOffline, oidc.Nonce(a.nonce), oauth2.S256ChallengeOption(a.verifier))
+	return a, nil
+}
+
+// Saved returns what a browser keeps until the issuer sends it back.
+func (a *Attempt) Saved() string { return strings.Join([]string{a.State, a.nonce, a.verifier}, ".") }
+
+// Resume returns the attempt that a browser has kept.
+func (p *Provider) Resume(ctx context.Context, redirect, saved string) (*Attempt, error) {
+	parts := strings.Split(saved, ".")
+	if len(parts) != 3 || slices.Contains(parts, "") {
+		return nil, refuse("this login was not begun here, or too long ago; log in again")
+	}
+	conf, err := p.oauth(ctx, redirect)
+	return &Attempt{State: parts[0], nonce: parts[1], verifier: parts[2], conf: conf}, err
+}
+
+// Finish ends a login with the parameters that came back.
+func (p *Provider) Finish(ctx context.Context, a *Attempt, answer url.Values) (Tokens, *Person, error) {
+	if answer.Get("state") != a.State {
+		return Tokens{}, nil, refuse("this answer belongs to another login; log in again")
+	}
+	if code := answer.Get("error"); code != "" {
+		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+answer.Get("error_description"), maxName))
+	}
+	t, err := a.conf.Exchange(p.with(ctx), answer.Get("code"), oauth2.VerifierOption(a.verifier))
+	if err != nil {
+		return Tokens{}, nil, p.failure(err)
+	}
+	tokens, person, err := p.accept(ctx, t, "")
+	if err == nil && person.nonce != a.nonce {
+		err = refuse("this login was not begun here; log in again")
+	}
+	return tokens, person, err
+}
+
+// Device is a login that a person confirms on another device.
+type Device struct {
+	conf     *oauth2.Config
+	auth     *oauth2.DeviceAuthResponse
+	verifier string
+}
+
+// Address returns where the person confirms the login.
+func (d *Device) Address() string { return d.auth.VerificationURI }
+
+// Code returns what the person enters there.
+func (d *Device) Code() string { return d.auth.UserCode }
+
+// BeginDevice starts a login without a browser on this machine.
+func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
+	conf, err := p.oauth(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	if conf.Endpoint.DeviceAuthURL == "" {
+		return nil, ErrNoDeviceFlow
+	}
+	// Keycloak can require PKCE here, too. Servers ignore parameters that they don't know.
+	verifier := oauth2.GenerateVerifier()
+	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
+	if conf.ClientSecret != "" { // the library sends it only when it asks for tokens
+		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
+	}
+	auth, err := conf.DeviceAuth(p.with(ctx), options...)
+	if err != nil {
+		return nil, p.failure(err)
+	}
+	return &Device{conf, auth, verifier}, nil
+}
+
+// FinishDevice waits until the person has confirmed the login.
+func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person, error) {
+	t, err := d.conf.DeviceAccessToken(p.with(ctx), d.auth, oauth2.VerifierOption(d.verifier))
+	if err != nil {
+		return Tokens{}, nil, p.failure(err)
+	}
+	return p.accept(ctx, t, "")
+}
+
+// Refresh returns new tokens.
+func (p *Provider) Refresh(ctx context.Context, refresh string) (Tokens, *Person, error) {
+	if refresh == "" {
+		return Tokens{}, nil, refuse("this login has ended; log in again")
+	}
+	conf, err := p.oauth(ctx, "")
+	if err != nil {
+		return Tokens{}, nil, err
+	}
+	t, err := conf.TokenSource(p.with(ctx), &oauth2.Token{RefreshToken: refresh}).Token()
+	if err != nil {
+		return Tokens{}, nil, p.failure(err)
+	}
+	return p.accept(ctx, t, refresh)
+}
+
+// accept verifies the ID token in an answer.
+func (p *Provider) accept(ctx context.Context, t *oauth2.Token, refresh string) (Tokens, *Person, error) {
+	id, _ := t.Extra("id_token").(string)
+	if id == "" {
+		return Tokens{}, nil, refuse("%s sent no ID token; log in again", p.cfg.Issuer)
+	}
+	if t.RefreshToken != "" {
+		refresh = t.RefreshToken
+	}
+	person, err := p.Verify(ctx, id)
+	return Tokens{ID: id, Refresh: refresh}, person, err
+}
+
+// failure distinguishes a refusal by the issuer from an issuer that does not answer.
+func (p *Provider) failure(err error) error {
+	var answer *oauth2.RetrieveError
+	if errors.As(err, &answer) && (answer.ErrorCode != "" || answer.Response != nil && answer.Response.StatusCode < http.StatusInternalServerError) {
+		reason := answer.ErrorCode
+		if reason == "" {
+			reason = answer.Response.Status
+		}
+		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, phrase.Clip(reason+" "+answer.ErrorDescription, maxName))
+	}
+	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+}
+
+func (p *Provider) with(ctx context.Context) context.Context {
+	return oidc.ClientContext(ctx, p.client)
+}
+
+// oauth returns the configuration of the client. It asks only for scopes that the issuer has, since some refuse others.
+func (p *Provider) oauth(ctx context.Context, redirect string) (*oauth2.Config, error) {
+	m, err := p.metadata(ctx, keysFresh)
+	if err != nil {
+		return nil, err
+	}
+	scopes := []string{oidc.ScopeOpenID, "profile", "email"}
+	for _, s := range []string{"groups", oidc.ScopeOfflineAccess} {
+		if slices.Contains(m.scopes, s) {
+			scopes = append(scopes, s)
+		}
+	}
+	return &oauth2.Config{ClientID: p.cfg.ClientID, ClientSecret: p.cfg.ClientSecret, Endpoint: m.provider.Endpoint(),
+		RedirectURL: redirect, Scopes: scopes}, nil
+}

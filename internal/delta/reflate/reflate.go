@@ -1,0 +1,175 @@
+// Package reflate splits a gzip blob into its plain text and a recipe, and joins them again, bit for bit.
+//
+// It needs no particular encoder. It predicts the tokens and the headers of the deflate blocks from the plain text, and
+// the recipe corrects the predictions. Recipes are a frozen format, which DESIGN.md describes.
+//
+// Split and Join use at most 4 workers and 48 MiB, whatever their input. Their output does not depend on the number of
+// workers.
+package reflate
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+
+	"github.com/fanout-io/fanout/internal/delta/cores"
+)
+
+const (
+	version    = 1
+	maxWorkers = 4
+)
+
+// ErrDeclined means that a blob is not a gzip stream that this package can rebuild.
+var ErrDeclined = errors.New("the blob cannot be rebuilt from its plain text")
+
+var (
+	errRecipe = errors.New("the recipe is invalid")
+	errPlain  = errors.New("the plain text does not belong to the recipe")
+)
+
+func decline(why string) error { return fmt.Errorf("%w: %s", ErrDeclined, why) }
+
+// Split reads a gzip blob, and writes the plain text of all its members and a recipe. Errors about the blob's form wrap
+// ErrDeclined.
+func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers int) error {
+	return split(ctx, newInflater(blob, fullSize), plain, recipe, workers)
+}
+
+func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers int) error {
+	free := newFreeList()
+	next := func() (*segment, error) {
+		s := free.get()
+		return s, in.next(s)
+	}
+	frame := []byte{version}
+	emit := func(s *segment) error {
+		defer free.put(s)
+		frame = binary.AppendUvarint(frame, uint64(len(s.body)))
+		frame = binary.AppendUvarint(frame, uint64(len(s.plain())))
+		frame = binary.LittleEndian.AppendUint32(frame, s.sum)
+		err := errors.Join(write(plain, s.plain()), write(recipe, frame, s.body))
+		frame = frame[:0]
+		return err
+	}
+	if err := cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).encode), emit); err != nil {
+		return err
+	}
+	return write(recipe, []byte{0})
+}
+
+// Join writes the blob again, bit for bit. It reads plain and recipe to their ends, and fails if either has too much or
+// too little. A false recipe may yield another blob without an error, so the caller must check the digest.
+func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
+	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
+	if v, err := in.recipe.ReadByte(); err != nil {
+		return readError("recipe", err)
+	} else if v != version {
+		return fmt.Errorf("the recipe has the unknown version %d", v)
+	}
+	free := newFreeList()
+	next := func() (*segment, error) {
+		s := free.get()
+		return s, in.next(s)
+	}
+	var rest bitWriter // the bits of an incomplete byte, which the next segment completes
+	started := false
+	emit := func(s *segment) error {
+		defer free.put(s)
+		if s.phase != int(rest.n) {
+			return errRecipe
+		}
+		if len(s.out.buf) > 0 {
+			s.out.buf[0] |= byte(rest.acc)
+			rest.acc = 0
+		}
+		rest.acc, rest.n, started = rest.acc|s.out.acc, s.out.n, true
+		return write(blob, s.out.buf)
+	}
+	err := cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).decode), emit)
+	if err == nil && (rest.n != 0 || !started) {
+		return errRecipe
+	}
+	return err
+}
+
+func worker(ctx context.Context, work func(*codec, *segment) error) func() func(*segment) (*segment, error) {
+	return func() func(*segment) (*segment, error) {
+		c := &codec{stop: func() error { return context.Cause(ctx) }}
+		return func(s *segment) (*segment, error) { return s, work(c, s) }
+	}
+}
+
+func write(w io.Writer, parts ...[]byte) error {
+	for _, p := range parts {
+		if len(p) == 0 {
+			continue
+		}
+		if _, err := w.Write(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A recipeReader cuts a recipe and its plain text into segments.
+type recipeReader struct {
+	recipe  *bufio.Reader
+	plain   io.Reader
+	history []byte
+}
+
+func (r *recipeReader) next(s *segment) error {
+	bodySize, err := binary.ReadUvarint(r.recipe)
+	if err != nil {
+		return readError("recipe", err)
+	} else if bodySize == 0 {
+		return r.end()
+	}
+	size, err := binary.ReadUvarint(r.recipe)
+	if err != nil {
+		return readError("recipe", err)
+	} else if bodySize > maxBody || size > maxPlain {
+		return errRecipe
+	}
+	s.body = reserve(s.body[:0], 4+int(bodySize), 4+maxBody)[:4+bodySize]
+	if _, err := io.ReadFull(r.recipe, s.body); err != nil {
+		return readError("recipe", err)
+	}
+	s.sum = binary.LittleEndian.Uint32(s.body)
+	s.begin(r.history, int(size))
+	s.text = s.text[:s.start+int(size)]
+	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
+		return readError("plain text", err)
+	} else if crc32.ChecksumIEEE(s.plain()) != s.sum {
+		return errPlain
+	}
+	r.history = append(r.history[:0], s.tail()...)
+	return nil
+}
+
+// end returns io.EOF if both inputs are at their ends.
+func (r *recipeReader) end() error {
+	if _, err := r.recipe.ReadByte(); err == nil {
+		return errors.New("the recipe continues after its end")
+	} else if err != io.EOF {
+		return readError("recipe", err)
+	}
+	if _, err := io.ReadFull(r.plain, make([]byte, 1)); err == nil {
+		return errors.New("the plain text is longer than the recipe says")
+	} else if err != io.EOF {
+		return readError("plain text", err)
+	}
+	return io.EOF
+}
+
+func readError(what string, err error) error {
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	return fmt.Errorf("read the %s: %w", what, err)
+}

@@ -1,0 +1,78 @@
+package files
+
+import (
+	"bytes"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+// ReloadInterval is the minimum time between two checks for changed files. Get triggers the checks.
+const ReloadInterval = time.Second
+
+// Reloaded is parsed from the contents of files. It is safe for concurrent use.
+type Reloaded[T any] struct {
+	files []string
+	parse func(contents [][]byte) (T, error)
+	log   *slog.Logger
+
+	mu      sync.Mutex
+	value   T
+	seen    [][]byte // contents at the last check
+	checked time.Time
+	failure string // of the last check, so that each is logged once
+}
+
+// NewReloaded reads the files. parse gets their contents in order.
+func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, error), files ...string) (*Reloaded[T], error) {
+	v := &Reloaded[T]{files: files, parse: parse, log: log, checked: time.Now()}
+	contents, err := v.read()
+	if err != nil {
+		return nil, err
+	}
+	if v.value, err = parse(contents); err != nil {
+		return nil, err
+	}
+	v.seen = contents
+	return v, nil
+}
+
+// Get returns the value of the current files. While they can't be read or parsed, it returns the value before.
+func (v *Reloaded[T]) Get() T {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if since := time.Since(v.checked); since >= 0 && since < ReloadInterval {
+		return v.value
+	}
+	v.checked = time.Now()
+	contents, err := v.read()
+	if err == nil {
+		if slices.EqualFunc(contents, v.seen, bytes.Equal) {
+			return v.value
+		}
+		v.seen = contents
+		var next T
+		if next, err = v.parse(contents); err == nil {
+			v.value, v.failure = next, ""
+			v.log.Info("a changed file was read again", "files", v.files)
+			return v.value
+		}
+	}
+	if reason := err.Error(); reason != v.failure {
+		v.failure = reason
+		v.log.Warn("a changed file can't be used, so the previous content stays in use", "error", err)
+	}
+	return v.value
+}
+
+func (v *Reloaded[T]) read() (contents [][]byte, err error) {
+	for _, file := range v.files {
+		content, err := ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		contents = append(contents, content)
+	}
+	return contents, nil
+}

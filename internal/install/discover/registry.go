@@ -1,0 +1,208 @@
+// Package discover finds out what the configuration of a new site must say about its registry: the user gives an
+// address, and the registry tells the rest.
+//
+// What a user has set is never changed, and a registry that does not answer is no error: its settings stay as they are.
+package discover
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// answerTimeout is how long a registry may take to answer.
+	answerTimeout = 10 * time.Second
+	// dockerCerts has the authorities that Docker trusts, in a directory for each registry.
+	dockerCerts = "/etc/docker/certs.d"
+)
+
+// Login is what a registry says of the login in its settings.
+type Login int
+
+// States of a login.
+const (
+	LoginUnknown   Login = iota // the registry does not answer
+	LoginNotNeeded              // and there is none
+	LoginMissing
+	LoginRefused
+	LoginWorks
+)
+
+// Finding is what was found out about a registry.
+type Finding struct {
+	// Text is a sentence for the user; empty: there was nothing to find out.
+	Text string
+	// Fix is what to set in the configuration; empty: nothing.
+	Fix string
+	// Login says whether the login works.
+	Login Login
+	// Untrusted: the certificate of the registry needs a caFile.
+	Untrusted bool
+}
+
+func (f Finding) String() string { return strings.TrimSpace(f.Text + " " + f.Fix) }
+
+// Registry completes the settings of a registry: URL may be a host name, "embedded" or "none". It finds the scheme of
+// the address, the type, and the authority that Docker uses for it. It tries the login; password replaces the content of
+// PasswordFile unless it is empty. file is the configuration that will have the settings.
+func Registry(ctx context.Context, r *config.Registry, password, file string) (Finding, error) {
+	return finder{dockerCerts, file}.registry(ctx, r, password)
+}
+
+type finder struct{ dockerCerts, file string }
+
+func (f finder) registry(ctx context.Context, r *config.Registry, password string) (Finding, error) {
+	if err := files.Abs(&r.PasswordFile, &r.CAFile); err != nil { // the agent may run in another directory
+		return Finding{}, err
+	}
+	if r.URL == "embedded" || r.URL == "none" {
+		r.Type, r.URL = r.URL, ""
+	}
+	if r.URL == "" {
+		return Finding{}, nil
+	}
+	address := strings.TrimRight(r.URL, "/")
+	schemes := []string{""}
+	if !strings.Contains(address, "://") {
+		schemes = []string{"https://", "http://"}
+	}
+	r.URL = schemes[0] + address
+	var first error
+	for _, scheme := range schemes {
+		tried := *r
+		tried.URL = scheme + address
+		id, err := f.identify(ctx, &tried)
+		if err == nil {
+			*r = tried
+			if r.Type == "" {
+				r.Type = id.Type
+			}
+			return f.describe(ctx, *r, id, password), nil
+		}
+		if ctx.Err() != nil {
+			return Finding{}, context.Cause(ctx)
+		}
+		if first == nil {
+			first = err
+		}
+		if badCertificate(err) || errors.Is(err, registry.ErrInvalid) { // something answers, or nothing ever can
+			break
+		}
+	}
+	fix := ""
+	if r.Type == "" {
+		r.Type, fix = registry.TypeOCI, "If it is a Harbor, set registry.type to harbor."
+	}
+	if errors.As(first, new(x509.UnknownAuthorityError)) {
+		return Finding{Text: "The certificate of " + r.URL + " is signed by an authority that this machine does not trust.",
+			Fix: strings.TrimSpace("Set registry.caFile to the certificate of that authority. " + fix), Untrusted: true}, nil
+	}
+	if request := new(url.Error); errors.As(first, &request) {
+		first = request.Err // without the address, which is known
+	}
+	return Finding{Text: "The registry at " + r.URL + " could not be asked: " + wording.Of(first) + ".", Fix: fix}, nil
+}
+
+// identify asks a registry what it is. If its certificate is not trusted, it tries the authorities that Docker trusts.
+func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Identity, error) {
+	id, err := ask(ctx, *r)
+	if r.CAFile != "" || !errors.As(err, new(x509.UnknownAuthorityError)) {
+		return id, err
+	}
+	_, host, _ := strings.Cut(r.URL, "://")
+	files, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt")) // fails only for a host with brackets
+	for _, file := range files {
+		with := *r
+		with.CAFile = file
+		if id, err := ask(ctx, with); err == nil {
+			r.CAFile = file
+			return id, nil
+		}
+	}
+	return id, err
+}
+
+func ask(ctx context.Context, r config.Registry) (registry.Identity, error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	r.Type = "" // it is what we want to know
+	c, err := client(r, "")
+	if err != nil {
+		return registry.Identity{}, err
+	}
+	defer c.CloseIdle()
+	return c.Identify(ctx)
+}
+
+// describe tries the login of a registry that answers, and says what is known.
+func (f finder) describe(ctx context.Context, r config.Registry, id registry.Identity, password string) Finding {
+	text := "Found an OCI registry at " + r.URL
+	if id.Type == registry.TypeHarbor {
+		text = "Found a Harbor at " + r.URL
+	}
+	if r.CAFile != "" {
+		text += ", with the authority in " + r.CAFile
+	}
+	switch {
+	case !id.Login:
+		return Finding{Text: text + ". It needs no login.", Login: LoginNotNeeded}
+	case r.Username == "":
+		fix := "Set registry.username and registry.passwordFile."
+		if id.Type == registry.TypeHarbor {
+			fix = "To create the agent's account, run afterwards: " + harbor.SetupCommand(r.URL, f.file, true)
+		}
+		return Finding{Text: text + ". It needs a login.", Fix: fix, Login: LoginMissing}
+	}
+	if password == "" {
+		data, _ := files.ReadFile(r.PasswordFile) // a file that is missing has no password yet
+		if password = textfile.Value(data); password == "" {
+			fix := "Set registry.passwordFile."
+			if r.PasswordFile != "" {
+				fix = "Write the password into " + r.PasswordFile + "."
+			}
+			return Finding{Text: text + ". It needs the password of " + r.Username + ".", Fix: fix, Login: LoginMissing}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	c, err := client(r, password)
+	if err == nil {
+		defer c.CloseIdle()
+		err = c.Ping(ctx)
+	}
+	switch {
+	case err == nil:
+		return Finding{Text: text + ". The login of " + r.Username + " works.", Login: LoginWorks}
+	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
+		return Finding{Text: text + ". It refuses the login of " + r.Username + ".",
+			Fix: "Correct registry.username, or the password in registry.passwordFile.", Login: LoginRefused}
+	}
+	return Finding{Text: text + ". The login could not be tried: " + wording.Of(err) + "."}
+}
+
+func client(r config.Registry, password string) (*registry.Client, error) {
+	if r.Type != registry.TypeHarbor {
+		r.Type = registry.TypeOCI
+	}
+	return registry.New(registry.Config{Type: r.Type, URL: r.URL, Username: r.Username, CAFile: r.CAFile,
+		Password: func() (string, error) { return password, nil }})
+}
+
+// badCertificate reports whether a server was reached whose certificate is not valid for it here.
+func badCertificate(err error) bool {
+	return slices.ContainsFunc([]any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)},
+		func(target any) bool { return errors.As(err, target) })
+}

@@ -1,0 +1,82 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+)
+
+// hidden are the directories that the unit hides from the agent, with the setting that shows them.
+var hidden = []struct{ dir, show string }{
+	{"/home", "ProtectHome=read-only"}, {"/root", "ProtectHome=read-only"}, {"/run/user", "ProtectHome=read-only"},
+	{"/tmp", "PrivateTmp=false"}, {"/var/tmp", "PrivateTmp=false"},
+}
+
+// showing returns the setting with which the agent sees a path, or "" if the unit does not hide it.
+func showing(path string) string {
+	for _, h := range hidden {
+		if path == h.dir || strings.HasPrefix(path, h.dir+"/") {
+			return h.show
+		}
+	}
+	return ""
+}
+
+// File is one that the agent needs, such as the password of its registry. A copy has Name.
+type File struct {
+	Path *string
+	Name string
+}
+
+// Login returns the files of the registry's login.
+func Login(password, authority *string) []File {
+	return []File{{password, "registry-password"}, {authority, "registry-ca.crt"}}
+}
+
+// Adopt copies the files that the service can't read into its directory, and changes their paths. It never replaces a file
+// there, since the agent may use it. It returns what to tell the user.
+func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []string, err error) {
+	for _, f := range files {
+		note, err := adopt(ctx, f.Path, dir, f.Name)
+		if err != nil {
+			return notes, err
+		}
+		if note != "" {
+			notes = append(notes, note)
+		}
+	}
+	return notes, nil
+}
+
+func adopt(ctx context.Context, file *string, dir, name string) (string, error) {
+	if *file == "" || filepath.Dir(*file) == dir {
+		return "", nil
+	}
+	if showing(*file) == "" && call(ctx, "runuser", "-u", account, "--", "test", "-r", *file) == nil {
+		return "", nil
+	}
+	text, err := files.ReadFileUpTo(*file, files.MaxBundle)
+	if errors.Is(err, fs.ErrNotExist) { // it comes later
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	there, err := atomicfile.CreateBeside(filepath.Join(dir, name), text, 0o600)
+	if err != nil {
+		return "", err
+	}
+	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, there)
+	*file = there
+	return note, nil
+}

@@ -1,0 +1,199 @@
+// Package service runs the agent of this machine as a service of systemd.
+//
+// It calls systemctl and useradd, and writes the unit unless a package has installed one. It knows nothing of the
+// agent's configuration.
+package service
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/deploy"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+)
+
+const (
+	// Name of the service.
+	Name = "fanoutd"
+	// ConfigDir and DataDir are the directories that the unit names.
+	ConfigDir = "/etc/fanout"
+	DataDir   = "/var/lib/fanoutd"
+	// account is the user that the unit names.
+	account = "fanout"
+	// stateTries and statePause are how often State asks.
+	stateTries, statePause = 50, 100 * time.Millisecond
+)
+
+// programs are the directories in which the unit finds the agent.
+var programs = []string{"/usr/local/bin", "/usr/bin"}
+
+// Systemd is the manager of services on this machine.
+type Systemd struct {
+	// Units is where administrators put units.
+	Units string
+	// Programs are the directories in which systemd finds the agent.
+	Programs []string
+}
+
+// Find returns the manager of services for an agent with its configuration in a directory. It returns nil if the unit
+// names another one, if this machine does not run systemd, or if this user may not change it.
+func Find(dir string) *Systemd {
+	if dir != ConfigDir {
+		return nil
+	}
+	if fi, err := os.Lstat("/run/systemd/system"); err != nil || !fi.IsDir() || os.Geteuid() != 0 { // see sd_booted(3)
+		return nil
+	}
+	return &Systemd{Units: "/etc/systemd/system", Programs: programs}
+}
+
+// StartCommand returns what a user types to start the service, and whether Start does the same: not while the agent's
+// program is where systemd does not find it.
+func (s *Systemd) StartCommand() (command string, ready bool) {
+	command = "systemctl enable --now " + Name
+	for _, dir := range s.Programs {
+		if fi, err := os.Stat(filepath.Join(dir, Name)); err == nil && !fi.IsDir() {
+			return command, true
+		}
+	}
+	program := Name
+	if self, err := os.Executable(); err == nil {
+		program = filepath.Join(filepath.Dir(self), Name)
+	}
+	return "install -t " + s.Programs[0] + " " + phrase.ShellQuote(program) + " && " + command, false
+}
+
+// Install prepares the service: there are an account for the agent, which owns dir with its configuration, and a unit. The
+// agent can write to the directories for data; "" stands for none.
+func (s *Systemd) Install(ctx context.Context, dir string, data ...string) error {
+	if _, err := user.Lookup(account); err != nil {
+		if err := call(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home", "--shell",
+			"/usr/sbin/nologin", account); err != nil {
+			return err
+		}
+	}
+	if err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		return give(path)
+	}); err != nil {
+		return err
+	}
+	if err := call(ctx, "systemctl", "cat", Name); err != nil { // no package has installed the unit
+		if err := atomicfile.Create(filepath.Join(s.Units, Name+".service"), deploy.Unit, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	if err := s.allow(slices.DeleteFunc(data, func(dir string) bool {
+		return dir == "" || dir == DataDir || strings.HasPrefix(dir, DataDir+"/")
+	})); err != nil {
+		return err
+	}
+	return call(ctx, "systemctl", "daemon-reload")
+}
+
+// allow lets the service write to directories other than its usual ones.
+func (s *Systemd) allow(dirs []string) error {
+	if len(dirs) == 0 {
+		return nil
+	}
+	text, shown := "[Service]\nReadWritePaths=", map[string]bool{"": true}
+	for i, dir := range dirs {
+		if err := os.MkdirAll(dir, 0o750); err != nil {
+			return err
+		}
+		if err := give(dir); err != nil {
+			return err
+		}
+		if i > 0 {
+			text += " "
+		}
+		text += strings.ReplaceAll(strconv.Quote(dir), "%", "%%")
+	}
+	text += "\n"
+	for _, dir := range dirs {
+		if show := showing(dir); !shown[show] {
+			text, shown[show] = text+show+"\n", true
+		}
+	}
+	more := filepath.Join(s.Units, Name+".service.d")
+	if err := os.MkdirAll(more, 0o755); err != nil {
+		return err
+	}
+	return atomicfile.Replace(filepath.Join(more, "data-dir.conf"), []byte(text), 0o644)
+}
+
+// Start starts the service now and with the machine. It does not wait until the agent works.
+func (s *Systemd) Start(ctx context.Context) error {
+	if err := call(ctx, "systemctl", "enable", Name); err != nil {
+		return err
+	}
+	return call(ctx, "systemctl", "start", "--no-block", Name)
+}
+
+// State returns what systemd says of the service, such as "active". It gives a service that is starting some seconds.
+func (s *Systemd) State(ctx context.Context) string {
+	for try := 1; ; try++ {
+		out, _ := exec.CommandContext(ctx, "systemctl", "is-active", Name).Output() // fails for other states, and prints them
+		state := strings.TrimSpace(string(out))
+		if state != "activating" || try == stateTries || wait.For(ctx, statePause) != nil {
+			return state
+		}
+	}
+}
+
+// Failure returns why the agent did not start, or "" while it runs or is starting.
+func (s *Systemd) Failure(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=SubState", "--value", Name).Output()
+	if state := strings.TrimSpace(string(out)); err != nil || state != "auto-restart" && state != "failed" {
+		return ""
+	}
+	why := "its process ended"
+	out, _ = exec.CommandContext(ctx, "journalctl", "--unit="+Name, "--output=cat", "--lines=50").Output()
+	for line := range strings.Lines(string(out)) {
+		if text, found := strings.CutPrefix(line, "Error: "); found {
+			why = strings.TrimSpace(text)
+		}
+	}
+	return why
+}
+
+// give makes the agent the owner of a file or directory, but not of what is in it.
+func give(path string) error {
+	u, err := user.Lookup(account)
+	if err != nil {
+		return err
+	}
+	uid, err := strconv.Atoi(u.Uid)
+	if err != nil {
+		return err
+	}
+	gid, err := strconv.Atoi(u.Gid)
+	if err != nil {
+		return err
+	}
+	return os.Lchown(path, uid, gid)
+}
+
+// call runs a command, whose output is part of the error if it fails.
+func call(ctx context.Context, name string, args ...string) error {
+	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, bytes.TrimSpace(out))
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+// Package serving reads from a site's configuration how clients reach its registry.
+package serving
+
+import (
+	"cmp"
+	"crypto/x509"
+	"encoding/pem"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// URLs returns the addresses under which clients reach the site's registry. An embedded registry has none if
+// it serves plain HTTP to its own machine, or if its certificate names no host.
+func URLs(cfg *config.Config) (urls []string) {
+	r := cfg.Registry
+	if r.Type != "embedded" {
+		return strings.Fields(r.URL)
+	}
+	listen, port, _ := net.SplitHostPort(r.Listen)
+	machine, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
+	if hosts.Valid(origin.Host(listen)) { // otherwise it listens on all addresses
+		machine = listen
+	}
+	certs, _ := ReadCertificates(CertFile(cfg)) // the agent does not start with a broken file
+	if len(certs) == 0 {
+		if !hosts.Remote(machine) {
+			return nil
+		}
+		return []string{"http://" + net.JoinHostPort(machine, port)}
+	}
+	for _, host := range hosts.Of(certs[0]) {
+		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machine) == nil {
+			host = machine
+		}
+		if host = origin.Host(host); hosts.Valid(host) {
+			urls = append(urls, "https://"+strings.TrimSuffix(net.JoinHostPort(host, port), ":443"))
+		}
+	}
+	return urls[:min(len(urls), hosts.Max)]
+}
+
+// Clients says who can pull from an embedded registry. It is empty for other registries, and if nobody can.
+func Clients(cfg *config.Config) string {
+	r, urls := cfg.Registry, strings.Join(URLs(cfg), ", ")
+	switch listen, _, _ := net.SplitHostPort(r.Listen); {
+	case r.Type != "embedded":
+	case !hosts.Remote(listen):
+		return "only this machine can pull, from " + r.Listen + "; for clusters, see --registry-host in docs/clusters.md"
+	case urls != "" && r.Auth.Enabled() && !r.Auth.AnonymousPull:
+		return "clients with a login can pull from " + urls
+	case urls != "" && r.Auth.Enabled() && r.Auth.Htpasswd == "":
+		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
+	case urls != "":
+		return "anybody on this network can pull from " + urls
+	}
+	return ""
+}
+
+// Authorities returns the authorities that clients of the site's registry must trust, as far as the
+// configuration names them.
+func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
+	switch file := CertFile(cfg); {
+	case cfg.Registry.Type != "embedded":
+		return ReadCertificates(cfg.Registry.CAFile)
+	case file != "" && file == cfg.TLS.Cert:
+		return ReadCertificates(cfg.TLS.CA)
+	default:
+		chain, err := ReadCertificates(file)
+		return slices.DeleteFunc(chain, func(c *x509.Certificate) bool { return !slices.Equal(c.RawIssuer, c.RawSubject) }), err
+	}
+}
+
+// CertFile returns the certificate that has the hosts of the embedded registry; "": it serves plain HTTP.
+func CertFile(cfg *config.Config) string {
+	if cfg.Registry.Auth.Enabled() {
+		return cmp.Or(cfg.Registry.TLS.Cert, cfg.TLS.Cert)
+	}
+	return cfg.Registry.TLS.Cert
+}
+
+// ReadCertificates returns the certificates in a file, and skips everything else there. Without a name there are none.
+func ReadCertificates(file string) (certs []*x509.Certificate, err error) {
+	if file == "" {
+		return nil, nil
+	}
+	content, err := files.ReadFile(file)
+	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			certs = append(certs, cert)
+		}
+	}
+	return certs, err
+}

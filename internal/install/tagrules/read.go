@@ -1,0 +1,73 @@
+package tagrules
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// readers is the number of projects whose rules are read at the same time.
+const readers = 4
+
+// Harbor is the part of *harbor.Client that reads rules.
+type Harbor interface {
+	TagRules(ctx context.Context, p harbor.ProjectDetails) (retention, immutable []harbor.TagRule, err error)
+}
+
+// Usage has the repositories that fanout uses, by their projects. A project without any may have any.
+type Usage map[string][]Repository
+
+// Add adds a repository, whose name includes its project.
+func (u Usage) Add(r Repository) {
+	project, name, _ := strings.Cut(r.Name, "/")
+	r.Name = name
+	u[project] = append(u[project], r)
+}
+
+// OwnRepositories returns the names that fanout's own repositories have in a site's registry. The first one has
+// the held content.
+func OwnRepositories(cfg *config.Config) []string {
+	var rules []rename.Rule
+	for _, r := range cfg.Registry.Names.List() {
+		rules = append(rules, rename.Rule(r))
+	}
+	names, _ := rename.New(rules) // the configuration was validated
+	return []string{names.Name(registry.HeldRepository), names.Name(registry.MarkerRepository),
+		names.Name(registry.ScratchRepository)}
+}
+
+// Examine reads the rules of those projects that fanout uses, and judges them. It adds fanout's own repositories to
+// used. It sends at most two requests for each project, and stops at the first error. Then it also returns what it has
+// found until then.
+func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.ProjectDetails, used Usage) ([]Finding, error) {
+	for _, name := range OwnRepositories(cfg) {
+		used.Add(Repository{Name: name, Own: true})
+	}
+	projects := make([]Project, len(all))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(readers)
+	for i, p := range all {
+		if repositories, uses := used[p.Name]; uses && p.Upstream == 0 {
+			g.Go(func() error {
+				retention, immutable, err := h.TagRules(ctx, p)
+				if err != nil {
+					return fmt.Errorf("project %s: %w", p.Name, err)
+				}
+				projects[i] = Project{p.Name, retention, immutable, repositories}
+				return nil
+			})
+		}
+	}
+	err := g.Wait()
+	slices.SortFunc(projects, func(a, b Project) int { return cmp.Compare(a.Name, b.Name) })
+	return Judge(cfg, projects), err
+}

@@ -1,0 +1,160 @@
+package tagrules
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/bmatcuk/doublestar"
+	linear "github.com/bmatcuk/doublestar/v4"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+const (
+	// The templates of retention rules that are sure to retain the newest images.
+	always, latestPushed = "always", "latestPushedK"
+	// unlimited is the number of images that a rule retains always.
+	unlimited = math.MaxInt
+	// maxPattern bounds a pattern in a text.
+	maxPattern = 80
+	// maxStars bounds the stars of a pattern that is matched as Harbor does. That takes exponential time.
+	maxStars = 12
+	// box is the label of a rule's box on Harbor's web page.
+	box = `the box "untagged artifacts"`
+)
+
+// templates are the templates of retention rules, in the words of Harbor's web page.
+var templates = map[string]string{
+	latestPushed:         "the most recently pushed %d artifacts",
+	"latestPulledN":      "the most recently pulled %d artifacts",
+	"latestActiveK":      "the most recently active %d artifacts",
+	"nDaysSinceLastPush": "the artifacts pushed within the last %d days",
+	"nDaysSinceLastPull": "the artifacts pulled within the last %d days",
+}
+
+// rule is a rule that is enabled.
+type rule struct {
+	template           string
+	n                  int
+	repositories, tags selector
+	untagged           bool // it selects all artifacts without a tag, whatever its pattern
+}
+
+// selector selects the names that match a pattern, or all others.
+type selector struct {
+	pattern  string
+	excludes bool
+}
+
+// rulesFor returns the enabled rules that apply to a repository, which is named without its project.
+func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
+	for _, r := range all {
+		n, _ := r.Params[r.Template].(float64)
+		x := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags), selectsUntagged(r.Tags)}
+		if !r.Disabled && x.repositories.selects(repository) {
+			rules = append(rules, x)
+		}
+	}
+	return rules
+}
+
+// selectorOf returns the first selector. Harbor's web page writes no others for names.
+func selectorOf(list []harbor.Selector) selector {
+	if len(list) == 0 {
+		return selector{pattern: "**"}
+	}
+	return selector{cmp.Or(list[0].Pattern, "**"), strings.HasSuffix(strings.ToLower(list[0].Decoration), "excludes")}
+}
+
+// selectsUntagged reads the box. With "excluding", a tick leaves untagged artifacts out. A rule from before the box
+// selects them.
+func selectsUntagged(tags []harbor.Selector) bool {
+	var extras struct{ Untagged bool }
+	if len(tags) == 0 || json.Unmarshal([]byte(tags[0].Extras), &extras) != nil {
+		return true
+	}
+	return extras.Untagged != selectorOf(tags).excludes
+}
+
+// selects matches with Harbor's version of doublestar. There a/** does not match a, and [!0] matches ! and 0.
+func (s selector) selects(name string) bool {
+	match := doublestar.Match
+	if strings.Count(s.pattern, "*") > maxStars {
+		match = linear.Match
+	}
+	matches, _ := match(s.pattern, name) // a malformed pattern matches nothing
+	return matches != s.excludes
+}
+
+// wildcard matches a wildcard in a pattern. Its groups are the first choice of a list or of a class.
+var wildcard = regexp.MustCompile(`\{([^{},]*)[^{}]*\}|\[(\w)[^]]*\]|\*+|\?`)
+
+// example returns a name that the selector is likely to select.
+func (s selector) example() string {
+	if s.excludes {
+		return "other"
+	}
+	return wildcard.ReplaceAllStringFunc(s.pattern, func(w string) string {
+		m := wildcard.FindStringSubmatch(w)
+		return cmp.Or(selector{pattern: m[1] + m[2]}.example(), "1")
+	})
+}
+
+func (s selector) String() string {
+	if s.excludes {
+		return "excluding " + phrase.Clip(s.pattern, maxPattern)
+	}
+	return "matching " + phrase.Clip(s.pattern, maxPattern)
+}
+
+// selects reports whether a rule is about an image. One of its tags is enough, also if the rule excludes the others.
+func (r rule) selects(tags ...string) bool { return slices.ContainsFunc(tags, r.tags.selects) }
+
+// counts reports whether a rule retains a number of images, so that one of them displaces another.
+func (r rule) counts() bool { return strings.HasPrefix(r.template, "latest") }
+
+// String returns the rule as Harbor's web page shows it.
+func (r rule) String() string {
+	what := "retain " + phrase.Clip(r.template, maxPattern) + " with tags"
+	if text, known := templates[r.template]; known {
+		what = "retain " + fmt.Sprintf(text, r.n) + " with tags"
+	} else if strings.HasPrefix(r.template, "immutable") {
+		what = "immutable tags"
+	}
+	return fmt.Sprintf(`"for the repositories %s, %s %s"`, r.repositories, what, r.tags)
+}
+
+// advice returns a rule that is to be added. It leaves out untagged artifacts.
+func (r rule) advice() string {
+	if r.tags.excludes {
+		return r.String() + " with " + box + " ticked"
+	}
+	return r.String() + " with " + box + " cleared"
+}
+
+// leaveUntagged returns the change after which a rule selects no untagged artifacts.
+func (r rule) leaveUntagged() string {
+	if r.tags.excludes {
+		return "tick " + box + " in that rule, so that it excludes them"
+	}
+	return "clear " + box + " in that rule"
+}
+
+// find returns the first rule with a property.
+func find(rules []rule, has func(rule) bool) (rule, bool) {
+	if i := slices.IndexFunc(rules, has); i >= 0 {
+		return rules[i], true
+	}
+	return rule{}, false
+}
+
+// covering returns the first rule that is about one of some tags.
+func covering(rules []rule, tags ...string) (rule, bool) {
+	return find(rules, func(r rule) bool { return r.selects(tags...) })
+}

@@ -1,0 +1,87 @@
+// Package hosts checks and compares the host names and IP addresses under which clients reach a registry.
+package hosts
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+const (
+	// Max bounds the hosts of one registry.
+	Max = 16
+	// maxLength is the longest name in the DNS.
+	maxLength = 253
+	// label is a part of a name.
+	label = `[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?`
+)
+
+var name = regexp.MustCompile(`^(` + label + `\.)*` + label + `$`)
+
+// Valid reports whether a host, as origin.Host spells it, can be in the name of an image.
+func Valid(host string) bool {
+	if ip := net.ParseIP(host); ip != nil {
+		return !ip.IsUnspecified()
+	}
+	return len(host) <= maxLength && name.MatchString(host) && strings.Trim(host, "0123456789.") != ""
+}
+
+// Parse checks hosts as a user wrote them. It returns each one once, as origin.Host spells it.
+func Parse(list []string) (out []string, err error) {
+	if len(list) > Max {
+		return nil, fmt.Errorf("%d hosts are too many; a registry can have %d", len(list), Max)
+	}
+	for _, text := range list {
+		host := origin.Host(strings.TrimSpace(text))
+		if !Valid(host) {
+			return nil, fmt.Errorf("%q is not the name or the IP address of a machine; write it without a scheme, a port "+
+				"or a wildcard, such as registry.example.com", phrase.Clip(text, maxLength))
+		}
+		if !slices.Contains(out, host) {
+			out = append(out, host)
+		}
+	}
+	return out, nil
+}
+
+// Of returns the hosts of a certificate: its names, then its IP addresses.
+func Of(cert *x509.Certificate) []string {
+	out := slices.Clone(cert.DNSNames)
+	for _, ip := range cert.IPAddresses {
+		out = append(out, ip.String())
+	}
+	return out
+}
+
+// OfURL returns the host of a URL, as origin.Host spells it. It is empty if the URL is not valid.
+func OfURL(address string) string {
+	u, err := url.Parse(address)
+	if err != nil {
+		return ""
+	}
+	return origin.Host(u.Hostname())
+}
+
+// Split separates names from IP addresses.
+func Split(list []string) (names []string, ips []net.IP) {
+	for _, host := range list {
+		if ip := net.ParseIP(host); ip != nil {
+			ips = append(ips, ip)
+		} else {
+			names = append(names, host)
+		}
+	}
+	return names, ips
+}
+
+// Remote reports whether a host can lead to another machine.
+func Remote(host string) bool {
+	return !strings.HasSuffix("."+host, ".localhost") && !net.ParseIP(host).IsLoopback()
+}

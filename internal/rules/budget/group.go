@@ -1,0 +1,71 @@
+package budget
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/config"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Group is what limits the links of one group.
+type Group struct {
+	// Name is that of the budget that selects the group. Empty: none does.
+	Name string
+	// Link limits the link from the parent, and Children all links to the children together.
+	Link, Children Schedule
+	// UrgentExceeds means that neither applies to urgent content.
+	UrgentExceeds bool
+}
+
+// Of returns the limits of a group with some labels. override is the group's own, and may be nil.
+func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
+	b := For(budgets, group, labels)
+	zone := Schedule{Zone: zoneOf(b)}
+	g := Group{Name: b.GetName(), Link: zone, Children: zone, UrgentExceeds: b.GetUrgentExceeds()}
+	g.Children.Periods = b.GetChildren()
+	if grouppath.Parent(group) != "" { // headquarters has no link
+		g.Link.Periods, g.Link.Override = b.GetLink(), override
+	}
+	return g
+}
+
+var (
+	zero    = regexp.MustCompile(`^0 ?([kMG]?bps)?$`)
+	inBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
+)
+
+// ParseRate reads a rate as the configuration writes it, or 0.
+func ParseRate(text string) (int64, error) {
+	if zero.MatchString(text) {
+		return 0, nil
+	}
+	rate, err := config.ParseRate(text)
+	switch {
+	case err != nil && inBytes.MatchString(text):
+		return 0, err // it names the rate in bits
+	case err != nil || text == "":
+		return 0, fmt.Errorf("%q is not a rate; write a number with bps, kbps, Mbps or Gbps, such as 2Mbps, 0 to stop "+
+			"content, or unlimited", text)
+	case rate == 0:
+		return Unlimited, nil
+	}
+	return int64(rate), nil
+}
+
+// FormatRate returns a rate as ParseRate reads it.
+func FormatRate(rate int64) string {
+	switch {
+	case rate < 0:
+		return "unlimited"
+	case rate == 0:
+		return "0"
+	}
+	n, units := float64(rate), []string{"bps", "kbps", "Mbps", "Gbps"}
+	for ; n >= 1000 && len(units) > 1; units = units[1:] {
+		n /= 1000
+	}
+	return strconv.FormatFloat(n, 'f', -1, 32) + units[0]
+}

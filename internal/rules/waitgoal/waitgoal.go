@@ -1,0 +1,110 @@
+// Package waitgoal decides whether enough sites have a ref for a publish that does not wait for all of them. The agent
+// ends the wait by it, and fanoutctl chooses its exit code by it. It only counts the states that the sites are given.
+package waitgoal
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/bmatcuk/doublestar/v4"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/names/states"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// maxPatterns bounds the work for each site and update.
+const maxPatterns = 512
+
+// Check returns an error if a goal is malformed.
+func Check(g *adminv1.WaitGoal) error {
+	if g.GetMinPercent() > 100 {
+		return errors.New("the minimum is more than 100% of the sites; use a lower one")
+	}
+	n := 0
+	for _, p := range g.GetGroups() {
+		if err := pattern.Groups("").Check(p); err != nil {
+			return err
+		}
+		if n += len(pattern.Alternatives(p)); n > maxPatterns {
+			return errors.New("there are too many patterns of groups; combine them with * or **")
+		}
+	}
+	return nil
+}
+
+// Result compares the sites with a goal. Sites that don't subscribe to the ref are in none of its fields.
+type Result struct {
+	// Count has the sites that are waited for. With a goal for staged content, those that have it count as delivered.
+	states.Count
+	// Wanted is how many of them must have the ref.
+	Wanted int
+	// Unmatched is a pattern of groups that leaves no site to wait for, if there is one.
+	Unmatched string
+	// These sites lack the ref: those that are waited for, those that are skipped, and those of other groups.
+	Missing, Offline, Outside []*adminv1.SiteRef
+
+	active int // sites that answer, and may still get the ref by themselves
+}
+
+// Judge compares the state of a ref at all sites with a goal that has passed Check.
+func Judge(g *adminv1.WaitGoal, sites []*adminv1.SiteRef) (r Result) {
+	var groups []string // of the sites that are waited for
+	for _, s := range sites {
+		state := states.Of(s)
+		if g.GetStaged() && state == states.Held && s.GetHeld() != "" {
+			state = states.Delivered
+		}
+		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, s.GetGroup()) }
+		switch {
+		case state == states.Unsubscribed:
+		case len(g.GetGroups()) > 0 && !slices.ContainsFunc(g.GetGroups(), selects):
+			if state.Missing() {
+				r.Outside = append(r.Outside, s)
+			}
+		case state.Missing() && s.GetOffline() && g.GetSkipOffline():
+			r.Offline = append(r.Offline, s)
+		default:
+			r.add(s, state)
+			groups = append(groups, s.GetGroup())
+		}
+	}
+	// Offline sites are part of the whole. Otherwise headquarters alone would be 100% when its link is down.
+	r.Wanted = max(int(g.GetMinSites()), ((r.Sites+len(r.Offline))*int(g.GetMinPercent())+99)/100)
+	if r.Wanted == 0 || g.GetSkipOffline() {
+		r.Wanted = max(r.Wanted, r.Sites, 1)
+	}
+	r.Unmatched = unmatched(g.GetGroups(), groups)
+	return r
+}
+
+func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
+	if r.Add(state); !state.Missing() {
+		return
+	}
+	r.Missing = append(r.Missing, s)
+	if !state.Left() && !s.GetOffline() {
+		r.active++
+	}
+}
+
+// unmatched returns the first pattern, or alternative in braces, that matches no group.
+func unmatched(patterns, groups []string) string {
+	for _, p := range patterns {
+		for _, one := range pattern.Alternatives(p) {
+			if !slices.ContainsFunc(groups, func(g string) bool { return doublestar.MatchUnvalidated(one, g) }) {
+				return one
+			}
+		}
+	}
+	return ""
+}
+
+// Met reports whether the goal is reached.
+func (r Result) Met() bool { return r.Unmatched == "" && r.Delivered >= r.Wanted }
+
+// Ended reports whether the wait is over: the goal is met, or the sites that answer are done and the others that are
+// waited for can't meet it.
+func (r Result) Ended() bool {
+	return r.Met() || r.active == 0 && (r.Unmatched != "" || r.Sites-r.Left < r.Wanted)
+}

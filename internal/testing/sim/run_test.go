@@ -1,0 +1,228 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/pprof"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+)
+
+// treeSpec is what all groups have in common.
+type treeSpec struct {
+	certificates time.Duration // their lifetime; 0: the tree is not secured
+	holds        time.Duration // holds.duration; 0: longer than any run
+	expires      bool          // headquarters does not propagate deletions
+	shrink       int           // see env.Env.Shrink
+}
+
+// hop is the least time that a message takes.
+const hop = 500 * time.Microsecond
+
+// sim is one run.
+type sim struct {
+	t      *testing.T
+	ctx    context.Context // ends with the run, or with its first failure
+	cancel func()
+	began  time.Time
+	world  *world.World
+	dir    string
+	// background has the agents and the periodic checks.
+	background sync.WaitGroup
+	// quiet is held by the one goroutine that may call synctest.Wait.
+	quiet chan struct{}
+
+	// These do not change after start.
+	treeSpec
+	groups   []*group // parents first
+	sites    []*site
+	schedule []action
+
+	// mu guards the model, and all that changes in groups and sites. It is never held while something blocks.
+	mu     sync.Mutex
+	refs   map[string]*ref
+	images map[string]*image // by digest
+	locks  map[string]bool
+	// rebuilt counts the layers that have come as deltas.
+	rebuilt int64
+	// versions counts the tags of pushVersions.
+	versions int
+
+	logMu sync.Mutex
+	story strings.Builder
+	log   bytes.Buffer // the story and the logs of all agents
+}
+
+// tempDir returns the directory of a run. Paths get into maps, messages and the log, so a run that is to repeat gets
+// the same path each time.
+func tempDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("", "sim") // the path of t.TempDir can be too long for a socket
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	const same = "/proc/self/cwd"
+	if _, err := os.Stat(same); err != nil || *logFile == "" {
+		return dir
+	}
+	t.Chdir(dir)
+	return same
+}
+
+func newSim(t *testing.T, seed uint64, dir string) *sim {
+	s := &sim{
+		t: t, began: time.Now(), world: world.New(t, seed), dir: dir, quiet: make(chan struct{}, 1),
+		refs: map[string]*ref{}, images: map[string]*image{}, locks: map[string]bool{},
+	}
+	s.ctx, s.cancel = context.WithCancel(t.Context())
+	// With a delay on every way, time stands still between all steps, and so a crash can fall between any two.
+	s.world.Link(world.Anywhere, world.Anywhere).Shape(0, hop)
+	return s
+}
+
+// stop ends the run.
+func (s *sim) stop() {
+	s.cancel()
+	for _, site := range s.sites {
+		site.host.PowerOff()
+	}
+	s.background.Wait()
+	time.Sleep(time.Second) // a server of net/http lingers after it has closed a connection
+}
+
+// say adds a line to the story of the run.
+func (s *sim) say(format string, args ...any) {
+	line := fmt.Sprintf("%s %s\n", time.Now().UTC().Format(clock), fmt.Sprintf(format, args...))
+	s.logMu.Lock()
+	defer s.logMu.Unlock()
+	s.story.WriteString(line)
+	s.log.WriteString(line)
+}
+
+const clock = "15:04:05.000"
+
+// Write adds a line of an agent to the log.
+func (s *sim) Write(p []byte) (int, error) {
+	s.logMu.Lock()
+	defer s.logMu.Unlock()
+	return s.log.Write(p)
+}
+
+// violated ends the run with a failure, unless it has ended already. It may be called anywhere.
+func (s *sim) violated(format string, args ...any) {
+	if s.ctx.Err() == nil {
+		s.cancel()
+		s.say("FAILED: "+format, args...)
+		s.t.Errorf(format, args...)
+	}
+}
+
+// fail is like violated, and also ends the calling goroutine.
+func (s *sim) fail(format string, args ...any) {
+	s.violated(format, args...)
+	runtime.Goexit()
+}
+
+func (s *sim) must(err error) {
+	if err != nil {
+		s.fail("%v", err)
+	}
+}
+
+// report prints the schedule and the story of a run that has failed, and keeps its log.
+func (s *sim) report(t *testing.T, repeat string) {
+	if !s.t.Failed() && !*verbose && *logFile == "" {
+		return
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "tree with certificates for %s, holds for %s, expiry %v, bounds divided by %d:\n",
+		s.certificates, s.holds, s.expires, s.shrink)
+	for _, g := range s.groups {
+		fmt.Fprintf(&b, "  %s %+v\n", g.path, g.groupSpec)
+	}
+	b.WriteString("schedule:\n")
+	for i, a := range s.schedule {
+		fmt.Fprintf(&b, "  #%d at %s: %s\n", i, a.at, a.what)
+	}
+	file := cmp.Or(*logFile, filepath.Join(t.ArtifactDir(), "agents.log"))
+	if err := os.WriteFile(file, s.log.Bytes(), 0o600); err != nil {
+		s.t.Error(err)
+	}
+	s.t.Logf("%sstory:\n%slog: %s\nto repeat: %s", &b, &s.story, file, repeat)
+}
+
+// sleep ends the calling goroutine if the run ends meanwhile.
+func (s *sim) sleep(d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-s.ctx.Done():
+		runtime.Goexit()
+	}
+}
+
+// until calls try until it succeeds. If it never does, the tree does not converge.
+func (s *sim) until(what string, try func() error) {
+	start := time.Now()
+	for err := try(); err != nil; err = try() {
+		waited := time.Since(start)
+		if waited > *patience {
+			_ = pprof.Lookup("goroutine").WriteTo(s, 1) // the log takes everything
+			s.fail("convergent: after %s, this is still not so: %s: %v", *patience, what, err)
+		}
+		s.sleep(min(max(waited/4, 50*time.Millisecond), 5*time.Second))
+	}
+}
+
+func unless(ok bool, format string, args ...any) error {
+	if ok {
+		return nil
+	}
+	return fmt.Errorf(format, args...)
+}
+
+// still calls f at a moment at which all other goroutines are blocked. They stay so until f wakes one.
+func (s *sim) still(f func()) {
+	s.quiet <- struct{}{}
+	defer func() { <-s.quiet }()
+	synctest.Wait()
+	f()
+}
+
+// locked calls f with s.mu held.
+func (s *sim) locked(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+}
+
+// tryLock takes all locks or none.
+func (s *sim) tryLock(names ...string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.ContainsFunc(names, func(name string) bool { return s.locks[name] }) {
+		return false
+	}
+	for _, name := range names {
+		s.locks[name] = true
+	}
+	return true
+}
+
+func (s *sim) unlock(names ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, name := range names {
+		delete(s.locks, name)
+	}
+}

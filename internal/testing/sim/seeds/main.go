@@ -1,0 +1,184 @@
+// Command seeds runs seeds of the simulation, each in a process of its own, so that a seed repeats its run. It is
+// "make sim". Its arguments are the seeds, how often each one runs, and flags for the test.
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// artifacts has the logs of the runs that failed.
+const artifacts = "_artifacts"
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	if err := run(ctx, os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "sim:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, args []string) error {
+	if len(args) < 2 {
+		return errors.New("usage: seeds SEEDS RUNS [FLAG...]")
+	}
+	list, err := parseSeeds(args[0])
+	if err != nil {
+		return err
+	}
+	runs, err := strconv.Atoi(args[1])
+	if err != nil || runs < 1 {
+		return errors.New("RUNS must be at least 1")
+	}
+	dir, err := os.MkdirTemp("", "fanout-sim-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	p, err := build(ctx, dir)
+	if err != nil {
+		return err
+	}
+	commit, _ := output(ctx, "git", "describe", "--always", "--dirty")
+	fmt.Printf("commit %s, %s\n", commit, runtime.Version())
+	var failed atomic.Int64
+	var g errgroup.Group
+	g.SetLimit(runtime.GOMAXPROCS(0))
+	for _, seed := range list {
+		g.Go(func() error {
+			if err := p.runSeed(ctx, seed, runs, args[2:]); err != nil && ctx.Err() == nil {
+				failed.Add(1)
+				fmt.Printf("FAIL  seed %d: %v\n", seed, err)
+			}
+			return ctx.Err()
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	if n := failed.Load(); n > 0 {
+		return fmt.Errorf("%d of %d seeds failed", n, len(list))
+	}
+	return nil
+}
+
+// program is the compiled test.
+type program struct {
+	path    string
+	repeats bool // it has the overlay
+}
+
+// build compiles the test into a directory, with the overlay if that fits the installed Go.
+func build(ctx context.Context, dir string) (program, error) {
+	p := program{path: filepath.Join(dir, "sim.test")}
+	goroot, err := output(ctx, "go", "env", "GOROOT")
+	if err != nil {
+		return p, err
+	}
+	overlay, err := writeOverlay(goroot, dir)
+	if err == nil {
+		_, err = output(ctx, "go", "build", "-trimpath", "-overlay="+overlay, "os")
+	}
+	if p.repeats = err == nil; !p.repeats {
+		overlay = ""
+		fmt.Printf("A seed does not repeat its run, because the overlay does not fit this Go: %v\n", err)
+	}
+	// Protobuf varies its messages with a hash of the program, so that must not depend on the directory.
+	_, err = output(ctx, "go", "test", "-c", "-trimpath", "-vet=off", "-overlay="+overlay, "-o", p.path, "./internal/testing/sim")
+	return p, errors.Join(err, os.MkdirAll(artifacts, 0o755))
+}
+
+// runSeed runs a seed, and compares the logs of its runs. It keeps them if something is wrong, or with -sim.verbose.
+func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []string) error {
+	var first []byte
+	var files []string
+	for n := range runs {
+		file, err := filepath.Abs(filepath.Join(artifacts, fmt.Sprintf("seed-%d-run-%d.log", seed, n+1)))
+		if err != nil {
+			return err
+		}
+		_ = os.Remove(file) // a run that crashes writes none
+		cmd := exec.CommandContext(ctx, p.path, append([]string{"-test.run=^TestSim$", "-test.v",
+			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file}, flags...)...)
+		cmd.Env = append(os.Environ(), "GOMAXPROCS=1", fmt.Sprint("SIM_SEED=", seed))
+		out, failure := cmd.CombinedOutput()
+		log, err := os.ReadFile(file)
+		if err = cmp.Or(failure, err); err != nil {
+			return fmt.Errorf("%w, hash %.6x\n%s", err, sha256.Sum256(log), out)
+		}
+		if slices.Contains(flags, "-sim.verbose") {
+			fmt.Printf("%s", out)
+		} else {
+			files = append(files, file)
+		}
+		if n == 0 {
+			first = log
+		} else if p.repeats && !bytes.Equal(first, log) {
+			return fmt.Errorf("%s differs from the first run %s", file, difference(first, log))
+		}
+	}
+	for _, file := range files {
+		_ = os.Remove(file)
+	}
+	if p.repeats {
+		fmt.Printf("ok    seed %d, hash %.6x\n", seed, sha256.Sum256(first))
+	} else {
+		fmt.Printf("ok    seed %d, without the overlay: runs are not compared\n", seed)
+	}
+	return nil
+}
+
+// difference shows the first line in which two logs differ.
+func difference(a, b []byte) string {
+	for n := 1; ; n++ {
+		x, restA, moreA := bytes.Cut(a, []byte("\n"))
+		y, restB, moreB := bytes.Cut(b, []byte("\n"))
+		if !bytes.Equal(x, y) || !moreA || !moreB {
+			return fmt.Sprintf("in line %d:\n- %s\n+ %s", n, x, y)
+		}
+		a, b = restA, restB
+	}
+}
+
+func output(ctx context.Context, name string, args ...string) (string, error) {
+	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%s %s: %w\n%s", name, args[0], err, out)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+func parseSeeds(text string) (list []uint64, err error) {
+	for part := range strings.SplitSeq(text, ",") {
+		from, to, isRange := strings.Cut(part, "-")
+		if !isRange {
+			to = from
+		}
+		first, err1 := strconv.ParseUint(from, 10, 63)
+		last, err2 := strconv.ParseUint(to, 10, 63)
+		if err1 != nil || err2 != nil || last < first || last-first > 100_000 {
+			return nil, fmt.Errorf("%q is not a seed or a range of at most 100,000 seeds, such as 7 or 1-100", part)
+		}
+		for seed := first; seed <= last; seed++ {
+			list = append(list, seed)
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list), nil
+}

@@ -1,0 +1,242 @@
+package sim
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/cryptotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/testing/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/world"
+)
+
+var (
+	onlySeed = flag.Uint64("sim.seed", 1, "seed of TestSim")
+	logFile  = flag.String("sim.log", "", "file for the log of TestSim, which then has the process for itself")
+	length   = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
+	patience = flag.Duration("sim.patience", 20*time.Minute, "virtual time that anything may take; faults end within minutes")
+	stall    = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
+	verbose  = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
+)
+
+// kind is something that can happen in a run. A new feature adds one.
+type kind struct {
+	// perHour is how often the action begins on average.
+	perHour int
+	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
+	draw func(*sim, *rand.Rand) action
+}
+
+// workloads bring images.
+var workloads = []kind{
+	{100, pushNew}, {120, pushAgain}, {70, pushEdits}, {20, pushVersions}, {25, pushRivals}, {25, publishAndLose},
+	{30, pin}, {60, release},
+}
+
+var actions = slices.Concat(workloads, []kind{
+	{40, pushBack}, {40, unpublish}, {40, deleteInRegistry}, {15, purge}, {25, resubscribe}, {50, applyBudget}, {30, freeze},
+
+	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
+	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
+	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
+})
+
+// action is one line of a schedule.
+type action struct {
+	at   time.Duration
+	what string
+	// locks name what the action needs for itself, such as a ref or a site. It waits until they are free.
+	locks []string
+	// do returns when a change is in the catalog, or when a fault has been healed.
+	do func()
+}
+
+func TestMain(m *testing.M) { os.Exit(ramdisk.Tests{M: m}.Run()) }
+
+// TestSim runs the seed of the flag -sim.seed.
+func TestSim(t *testing.T) {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400) // a run needs little memory
+	}
+	seed := *onlySeed
+	if *logFile == "" {
+		t.Parallel()
+	} else {
+		cryptotest.SetGlobalRandom(t, seed)
+		runtime.GC() // two collections empty all pools, however many there were before
+		runtime.GC()
+	}
+	simulate(t, seed, repeatSeed(), func(s *sim) {
+		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
+		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+		s.start()
+		s.watch()
+		s.play(schedule)
+		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
+			s.breakMinority(r)
+		}
+		s.converge()
+		s.checkQuietLinks()
+		s.checkHoldsEnd()
+		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
+	})
+}
+
+// unseeded follows the command of a run that "make sim" has not started.
+const unseeded = " -count 20 # the order of goroutines differs between runs; add -race if this one had it"
+
+// repeatSeed returns the command that repeats this run of TestSim.
+func repeatSeed() string {
+	flags := fmt.Sprint("-sim.patience=", *patience)
+	if *verbose {
+		flags += " -sim.verbose"
+	}
+	if *logFile == "" {
+		return fmt.Sprintf("go test ./internal/testing/sim -artifacts -run '^TestSim$' -sim.seed=%d -sim.duration=%s %s%s",
+			*onlySeed, *length, flags, unseeded)
+	}
+	return fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS='%s'", *onlySeed, *length, flags)
+}
+
+// simulate calls f with an empty tree in virtual time. If the run fails, it prints what is needed to repeat it.
+func simulate(t *testing.T, seed uint64, repeat string, f func(*sim)) {
+	outer, alive, dir := t, watchdog(t, repeat), tempDir(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSim(t, seed, dir)
+		defer s.report(outer, repeat)
+		defer s.stop()
+		s.background.Go(func() {
+			for ; ; s.sleep(100 * time.Millisecond) {
+				alive.Store(true)
+			}
+		})
+		var run sync.WaitGroup
+		run.Go(func() { f(s) }) // so that fail can end it
+		run.Wait()
+	})
+}
+
+// watchdog ends the process with the stacks of all goroutines if the result is not set for -sim.stall.
+func watchdog(t *testing.T, repeat string) *atomic.Bool {
+	alive, tick := new(atomic.Bool), time.NewTicker(*stall)
+	go func() {
+		defer tick.Stop()
+		for {
+			select {
+			case <-t.Context().Done():
+				return
+			case <-tick.C:
+			}
+			if !alive.Swap(false) {
+				debug.SetTraceback("all")
+				panic("virtual time stands still: look for a goroutine that waits for a mutex or spins; to repeat: " + repeat)
+			}
+		}
+	}()
+	return alive
+}
+
+// drawTree makes headquarters, two provinces and two or three cities.
+func (s *sim) drawTree(r *rand.Rand) {
+	s.certificates = pick(r, 0, 0, 0, 4*time.Minute, 10*time.Minute)
+	s.holds, s.shrink = pick(r, 0, 0, time.Minute), pick(r, 1, 200, 1000)
+	spec := func(chanceOfThree int) groupSpec {
+		g := groupSpec{
+			registries: 1, harbor: r.IntN(3) == 0, secrets: r.IntN(2) == 0, spool: pick[int64](r, 1<<30, 1<<30, 1<<20),
+			rate: pick[int64](r, 1, 4, 20) * world.Mbit, delay: between(r, 5*time.Millisecond, 100*time.Millisecond),
+		}
+		g.embedded, g.private = !g.harbor && r.IntN(2) == 0, r.IntN(3) > 0
+		if r.IntN(100) < chanceOfThree {
+			g.registries = pick(r, 2, 3)
+			g.witness = g.registries == 2
+		}
+		return g
+	}
+	hq := s.addGroup(nil, "hq", spec(85))
+	north, south := s.addGroup(hq, "north", spec(70)), s.addGroup(hq, "south", spec(0))
+	for i, province := range []*group{north, south, north}[:2+r.IntN(2)] {
+		city := spec(10)
+		city.fallback = r.IntN(3) == 0
+		s.addGroup(province, fmt.Sprint("city", i+1), city)
+	}
+	for _, g := range s.groups[1:] {
+		g.deltas = r.IntN(2) == 0
+	}
+	s.expires = r.IntN(2) == 0
+	for _, g := range s.cities() {
+		g.keep = pick(r, 0, 0, 1, 2)
+		g.trims = g.keep > 0
+	}
+	for _, g := range s.groups {
+		g.scrub = pick(r, 0, 0, 0, 2*time.Minute)
+	}
+}
+
+// drawSchedule returns the actions of a run in their order.
+func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []action) {
+	var swarm []int // some runs have only a few kinds of actions, but many of them
+	if r.IntN(4) == 0 {
+		workload := r.IntN(len(workloads))
+		others := slices.DeleteFunc(r.Perm(len(actions)), func(i int) bool { return i == workload })
+		swarm = append(others[:1+r.IntN(3)], workload)
+	}
+	for i, row := range actions {
+		r := rand.New(rand.NewPCG(r.Uint64(), 0)) // so that a new row changes no other
+		perHour := float64(row.perHour) * pick(r, 0.0, 1, 1, 1, 2)
+		if slices.Contains(swarm, i) {
+			perHour = float64(row.perHour) * 10
+		} else if swarm != nil {
+			continue
+		}
+		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }
+		for at := time.Duration(0); perHour > 0; {
+			if at += next(); at >= length {
+				break
+			}
+			a := row.draw(s, rand.New(rand.NewPCG(r.Uint64(), 0)))
+			a.at = at.Round(time.Millisecond)
+			schedule = append(schedule, a)
+		}
+	}
+	slices.SortStableFunc(schedule, func(a, b action) int { return cmp.Compare(a.at, b.at) })
+	s.schedule = schedule
+	return schedule
+}
+
+// play runs a schedule, and returns when all its actions have ended. An action that still waits for its locks when
+// the time is over is left out.
+func (s *sim) play(schedule []action) {
+	start := time.Now()
+	var running sync.WaitGroup
+	defer running.Wait()
+	for i, a := range schedule {
+		s.sleep(time.Until(start.Add(a.at)))
+		running.Go(func() {
+			for !s.tryLock(a.locks...) {
+				if s.sleep(time.Second); time.Since(start) > *length {
+					return
+				}
+			}
+			defer s.unlock(a.locks...)
+			s.say("#%d begins: %s", i, a.what)
+			a.do()
+			s.say("#%d has ended", i)
+		})
+	}
+}
+
+func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
+
+func between(r *rand.Rand, least, most time.Duration) time.Duration {
+	return (least + time.Duration(r.Int64N(int64(most-least)))).Round(time.Millisecond)
+}

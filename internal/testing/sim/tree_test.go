@@ -1,0 +1,444 @@
+package sim
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/agent"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	fabricPort   = 7400
+	raftPort     = 7401
+	httpPort     = 7402
+	registryPort = 5000
+)
+
+// groupSpec is the shape of a group.
+type groupSpec struct {
+	registries int
+	witness    bool
+	harbor     bool // without this and embedded, it has plain registries
+	embedded   bool
+	private    bool   // it has "holds.staged: private"
+	secrets    bool   // it subscribes to secret/**, too
+	keep       int    // subscribe.keep
+	fallback   bool   // headquarters is its fallback parent
+	deltas     bool   // it has "delta: always"
+	names      string // the rules of registry.names, at plain registries; the model does not know them
+	spool      int64
+	rate       int64 // of the link to the parent
+	delay      time.Duration
+	scrub      time.Duration // scrub.interval; 0: longer than any run
+}
+
+type group struct {
+	groupSpec
+	path     string
+	parent   *group
+	children []*group
+	sites    []*site
+	uplink   *world.Link // Forward is the way down
+	traffic  traffic
+	// trims is set once it has had a subscribe.keep.
+	trims bool
+	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
+	wavers, wavered bool
+	// freezes counts those that may apply, or that a report may still be about.
+	freezes int
+	// unknown is set when its parent's only member loses its data, until no fault keeps the group from attaching.
+	unknown bool
+}
+
+// site is an agent and its registry.
+type site struct {
+	s        *sim
+	name     string
+	group    *group
+	host     *world.Host
+	registry siteRegistry    // nil at a witness
+	fake     *world.Registry // the same, unless it is embedded
+
+	agent *process // the latest one
+	boots int
+	// broken is set while it is known to stay broken. Clients then use other members.
+	broken atomic.Bool
+
+	clients int       // how many changes that were made at its registry are not in the catalog yet
+	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
+	wiped   time.Time // when its registry last lost content
+	moved   time.Time // when a tag last moved there
+	// unsure is set if the agent has ended right after a move, until it is synced again. It does not know whether it
+	// has put that tag, so it must take a push without a notification for a rival.
+	unsure  bool
+	logFull time.Time // since when its raft log can't be written; zero if it can
+}
+
+// process is one run of an agent.
+type process struct {
+	*world.Process
+	adminv1.AdminServiceClient // over the socket
+
+	publisher adminv1.AdminServiceClient
+	embedded  *registry.Embedded
+	alive     context.Context // ends when it begins to stop
+	dataDir   string
+	began     time.Time
+	stop      func() // begins a clean stop
+	stopped   chan struct{}
+	crashed   atomic.Bool
+	counted   map[string]int64 // the last readings of its counters
+}
+
+func (s *sim) hq() *group { return s.groups[0] }
+
+func (s *sim) cities() []*group {
+	return slices.DeleteFunc(slices.Clone(s.groups[1:]), func(g *group) bool { return g.parent == s.hq() })
+}
+
+func (s *sim) addGroup(parent *group, name string, spec groupSpec) *group {
+	g := &group{groupSpec: spec, path: name, parent: parent}
+	if g.spool == 0 {
+		g.spool = 1 << 30
+	}
+	if parent != nil {
+		g.path = path.Join(parent.path, name)
+		parent.children = append(parent.children, g)
+		g.uplink = s.world.Link(parent.path, g.path)
+		g.traffic.links = []*world.Link{g.uplink}
+		if g.fallback {
+			g.traffic.links = append(g.traffic.links, s.world.Link(s.hq().path, g.path))
+		}
+		for _, l := range g.traffic.links {
+			l.Shape(g.rate, g.delay)
+		}
+	}
+	s.groups = append(s.groups, g)
+	for i := range spec.registries {
+		s.addSite(g, fmt.Sprintf("%s-%c", name, 'a'+i)).addRegistry()
+	}
+	if spec.witness {
+		s.addSite(g, name+"-w")
+	}
+	return g
+}
+
+func (s *sim) addSite(g *group, name string) *site {
+	site := &site{s: s, name: name, group: g, host: s.world.Host(name, g.path)}
+	s.sites, g.sites = append(s.sites, site), append(g.sites, site)
+	return site
+}
+
+// withRegistry returns the sites that are no witnesses.
+func withRegistry(sites []*site) []*site {
+	return slices.DeleteFunc(slices.Clone(sites), func(t *site) bool { return t.registry == nil })
+}
+
+// demands reports whether the group or one below it subscribes to a repository. Then its registries get it.
+// s.mu is held.
+func (g *group) demands(repo string) bool {
+	return g.parent == nil || g.secrets || !isSecret(repo) ||
+		slices.ContainsFunc(g.children, func(c *group) bool { return c.demands(repo) })
+}
+
+func isSecret(repo string) bool { return strings.HasPrefix(repo, "secret/") }
+
+// mayGet is like demands, but allows for a change that is under way.
+func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
+
+// mayNotKnow reports whether the group needs a repository only for a city that may not have attached since the group
+// lost its data. s.mu is held.
+func (g *group) mayNotKnow(repo string) bool {
+	return g.parent != nil && isSecret(repo) && !g.secrets &&
+		!slices.ContainsFunc(g.children, func(c *group) bool { return c.secrets && !c.unknown })
+}
+
+// mayFallBack reports whether the group may follow its fallback parent. s.mu is held.
+func (g *group) mayFallBack() bool { return g.fallback && g.traffic.faults > 0 }
+
+// frozen reports whether a freeze may apply to the group. s.mu is held.
+func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.frozen()) }
+
+// covers reports whether a path is that of the group, or of one below it.
+func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
+
+func (g *group) addresses(port int) string {
+	var list []string
+	for _, t := range g.sites {
+		list = append(list, fmt.Sprintf("%q", t.host.Addr(port)))
+	}
+	return "[" + strings.Join(list, ", ") + "]"
+}
+
+// config returns the configuration file of the site. All timeouts are those of production, except for the sweep.
+func (t *site) config(dataDir string) string {
+	var b strings.Builder
+	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	g := t.group
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	line("site: %s\ngroup: %s\ndataDir: %s", t.name, g.path, dataDir)
+	line("limits: {spool: %dKiB}\nsweep: {interval: 1m}\nhttp: {listen: %q}", g.spool>>10, t.host.Addr(httpPort))
+	line("raft:\n  listen: %q\n  members:", t.host.Addr(raftPort))
+	for _, member := range g.sites {
+		line("    %s: %q", member.name, member.host.Addr(raftPort))
+	}
+	line("fabric:\n  listen: %q", t.host.Addr(fabricPort))
+	if g.parent != nil {
+		line("  parents: %s", g.parent.addresses(fabricPort))
+	} else if !t.s.expires {
+		line("publish: {deletes: propagate}")
+	}
+	if g.fallback {
+		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
+	}
+	if g.scrub > 0 {
+		line("scrub: {interval: %s}", g.scrub)
+	}
+	if g.deltas {
+		line("delta: always")
+	}
+	if g.parent != nil && !g.secrets {
+		line(`subscribe: {repositories: ["app/**", "prod/**"], keep: %d}`, g.keep)
+	} else if g.keep > 0 {
+		line("subscribe: {keep: %d}", g.keep)
+	}
+	switch {
+	case t.registry == nil:
+		line("registry: {type: none}")
+	case g.embedded:
+		line("registry: {type: embedded, listen: %q, data: %s, gc: {interval: 0s, grace: %s}}",
+			t.host.Addr(registryPort), t.registry.(*embedded).dir, embeddedGrace)
+	case g.harbor:
+		line("registry: {type: harbor, url: %q, username: %q, passwordFile: %s/password}",
+			t.fake.URL, t.fake.Username(), t.s.dir)
+	default:
+		line("registry: {type: oci, url: %q, username: fanout, passwordFile: %s/password, names: [%s]}",
+			t.fake.URL, t.s.dir, g.names)
+	}
+	if line("holds:\n  duration: %s", cmp.Or(t.s.holds, 168*time.Hour)); g.private {
+		line("  staged: private")
+	}
+	if t.s.secured() {
+		b.WriteString(t.securityConfig())
+	}
+	return b.String()
+}
+
+// start starts all agents, and returns when headquarters reports that all are synced.
+func (s *sim) start() {
+	if s.secured() {
+		s.writeKeys()
+	}
+	for _, t := range s.sites {
+		t.boot()
+	}
+	s.stageReleases()
+	s.until("all sites are synced", s.synced)
+	s.say("all sites are synced")
+}
+
+// dataDir is the directory of the site's current or next agent.
+func (t *site) dataDir() string { return filepath.Join(t.s.dir, t.name, fmt.Sprint(t.boots)) }
+
+// boot starts the agent.
+func (t *site) boot() {
+	s := t.s
+	t.host.PowerOn()
+	p := &process{
+		Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{},
+	}
+	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
+	s.must(err)
+	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return p.Env.Dial(ctx, "unix", cfg.Fabric.Socket)
+		}))
+	s.must(err)
+	p.Env.Shrink = s.shrink
+	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
+	options := agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()}
+	a, err := agent.New(cfg, options)
+	for ; errors.Is(err, store.ErrNoSpace) && s.ctx.Err() == nil; a, err = agent.New(cfg, options) {
+		time.Sleep(2 * time.Second) // as a service manager does
+	}
+	if err != nil {
+		conn.Close()
+		s.fail("%s does not start: %v", t.name, err)
+	}
+	// The metrics of the real process would give each run pages of another length.
+	a.Metrics.Unregister(collectors.NewGoCollector())
+	a.Metrics.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	p.began = time.Now()
+	ctx, stop := context.WithCancel(s.ctx)
+	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop
+	publisher := conn
+	if s.secured() && t.group.parent == nil {
+		publisher = t.dialAsPublisher(p)
+	}
+	p.publisher, p.embedded, p.alive = adminv1.NewAdminServiceClient(publisher), a.Embedded, ctx
+	s.background.Go(func() {
+		defer close(p.stopped)
+		defer conn.Close()
+		defer publisher.Close()
+		if err := a.Run(ctx); ctx.Err() == nil && !p.crashed.Load() {
+			s.violated("convergent: the agent of %s has stopped by itself: %v", t.name, err)
+		}
+	})
+	select {
+	case <-a.Serving():
+	case <-p.stopped:
+	}
+	s.locked(func() { t.agent = p })
+}
+
+func (t *site) logger() *slog.Logger {
+	opts := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		switch a.Key {
+		case slog.TimeKey:
+			return slog.String(a.Key, time.Now().UTC().Format(clock))
+		case "group":
+			return slog.Attr{}
+		}
+		return a
+	}}
+	if *verbose {
+		opts.Level = slog.LevelDebug
+	}
+	return slog.New(slog.NewTextHandler(t.s, opts)).With("boot", t.boots)
+}
+
+// running returns the site's latest agent. Calls fail if it has ended.
+func (t *site) running() (p *process) {
+	t.s.locked(func() { p = t.agent })
+	return p
+}
+
+// crash ends the agent without a chance to do anything. Its goroutines can't be killed, so they are cut off from
+// the network, and the next agent gets a copy of the files as they are now. With powerOff its peers get no reset.
+func (t *site) crash(powerOff bool) {
+	p := t.running()
+	t.readCounters()
+	t.s.still(func() {
+		t.boots++
+		t.ends()
+		t.s.must(os.CopyFS(t.dataDir(), os.DirFS(p.dataDir)))
+		p.crashed.Store(true) // without its listeners, the agent may return before it is stopped
+		if powerOff {
+			t.host.PowerOff()
+		}
+		p.Kill()
+		p.stop()
+	})
+	t.s.say("%s has crashed", t.name)
+}
+
+func (t *site) ends() {
+	t.s.locked(func() { t.unsure = t.unsure || time.Since(t.moved) < time.Second })
+}
+
+// stop ends the agent cleanly.
+func (t *site) stop() {
+	p := t.running()
+	t.readCounters()
+	defer t.ends()
+	p.stop()
+	select {
+	case <-p.stopped:
+	case <-time.After(time.Minute):
+		t.s.fail("bounded: %s has not stopped within a minute", t.name)
+	}
+}
+
+// get returns a page of an agent, whatever its status is.
+func (t *site) get(p *process, path string) (string, error) {
+	transport := p.Env.Transport()
+	transport.DisableKeepAlives, transport.DisableCompression = true, true
+	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + path)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	return string(body), err
+}
+
+// call returns a context for a call to an agent.
+func (s *sim) call() (context.Context, func()) { return context.WithTimeout(s.ctx, 15*time.Second) }
+
+// ask calls the members of a group in turn until one succeeds, and returns the last error.
+func ask[Request, Response any](
+	g *group, method func(*process, context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
+) (resp Response, err error) {
+	for _, t := range g.sites {
+		if t.broken.Load() {
+			continue
+		}
+		ctx, cancel := t.s.call()
+		resp, err = method(t.running(), ctx, req)
+		if cancel(); err == nil {
+			break
+		}
+	}
+	return resp, err
+}
+
+// all turns a method with a stream into one that returns all its messages.
+func all[Request, Response any](
+	method func(*process, context.Context, Request, ...grpc.CallOption) (grpc.ServerStreamingClient[Response], error),
+) func(*process, context.Context, Request, ...grpc.CallOption) ([]*Response, error) {
+	return func(p *process, ctx context.Context, req Request, _ ...grpc.CallOption) (list []*Response, err error) {
+		stream, err := method(p, ctx, req)
+		for err == nil {
+			var next *Response
+			if next, err = stream.Recv(); err == nil {
+				list = append(list, next)
+			}
+		}
+		if err == io.EOF {
+			return list, nil
+		}
+		return nil, err
+	}
+}
+
+// root returns the member that leads a group.
+func (s *sim) root(g *group) (root *site) {
+	s.until(g.path+" has a root", func() error {
+		resp, err := ask(g, (*process).Members, &adminv1.MembersRequest{})
+		for _, m := range resp.GetMembers() {
+			if m.GetRole() == "root" {
+				root = s.site(m.GetSite())
+			}
+		}
+		return unless(root != nil, "it has none: %v", err)
+	})
+	return root
+}
+
+func (s *sim) site(name string) *site {
+	return s.sites[slices.IndexFunc(s.sites, func(t *site) bool { return t.name == name })]
+}

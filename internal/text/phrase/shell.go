@@ -1,0 +1,17 @@
+package phrase
+
+import (
+	"regexp"
+	"strings"
+)
+
+// plain matches words that every shell takes as they are.
+var plain = regexp.MustCompile(`^[A-Za-z0-9_@%+=:,./-]+$`)
+
+// ShellQuote returns a word as a shell reads it, in quotes if it needs them.
+func ShellQuote(word string) string {
+	if plain.MatchString(word) {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}

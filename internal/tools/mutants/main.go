@@ -1,0 +1,228 @@
+// Mutants breaks the guarantees of fanout, one at a time, and runs the test that must detect it. It fails if
+// a test still passes, because then nothing would detect the same mistake in a real change. `make mutants`
+// runs it. It does not change the working tree: Go's -overlay replaces the file.
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// mutant is one way to break a guarantee.
+type mutant struct {
+	// guarantee describes the guarantee and how it is broken.
+	guarantee string
+	// file in which the only occurrence of old is replaced by broken.
+	file, old, broken string
+	// pkg and test that must fail, and the message that proves the reason. Another failure, for example on a
+	// slow machine, proves nothing.
+	pkg, test, says string
+	// sim is a scenario of the simulation that must fail, too, and simSays its message.
+	sim, simSays string
+}
+
+// trials returns each mutant once for each test that must detect it.
+func trials() (list []mutant) {
+	for _, m := range mutants {
+		if m.test != "" {
+			list = append(list, m)
+		}
+		if m.sim != "" {
+			m.pkg, m.test, m.says = "./internal/testing/sim", m.sim, m.simSays
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+var mutants = []mutant{
+	{
+		guarantee: "a tag moves last: put it before the blobs",
+		file:      "pkg/reconcile/plan.go",
+		old:       "plan.Stages = append(plan.Stages, []Step{{Kind: PutTag, Digest: p.target}})",
+		broken:    "plan.Stages = append([][]Step{{{Kind: PutTag, Digest: p.target}}}, plan.Stages...)",
+		pkg:       "./pkg/reconcile", test: "TestPlan_WholeOrNotAtAll",
+		says: "the tag is not last and alone",
+		sim:  "TestThreeTiers", simSays: "complete: ",
+	},
+	{
+		guarantee: "a site knows what it did itself: forget the base",
+		file:      "pkg/agent/internal/site/refs/stored.go",
+		old:       "	if err := t.put(catalog.RefOf(rec), st); err != nil {\n",
+		broken:    "	if err := t.put(catalog.RefOf(rec), store.RefState{}); err != nil {\n",
+		pkg:       "./integration", test: "TestDrift",
+		says: "where says drifted of app/web:changes at rp-a: not within",
+		sim:  "TestThreeTiers", simSays: "monotonic: ",
+	},
+	{
+		guarantee: "a repository in the registry belongs to one in the catalog: let another have it too",
+		file:      "pkg/agent/internal/site/naming/names.go",
+		old:       "	if owner == \"\" || owner == repo {\n",
+		broken:    "	if true {\n",
+		pkg:       "./pkg/agent", test: "TestOtherNamesAtASite",
+		says: "where mirror/team/app:1 at gd-a: it is not failed",
+		sim:  "TestTwoRepositoriesWithOneName", simSays: "has overwritten",
+	},
+	{
+		guarantee: "content is what its digest says: skip the check",
+		file:      "pkg/store/ingest.go",
+		old:       "	if digests.Sum(e.hash) == e.digest() {\n		return nil\n	}\n	if e.resumed",
+		broken:    "	if true {\n		return nil\n	}\n	if e.resumed",
+		pkg:       "./pkg/store", test: "TestSuite",
+		says: "Commit: error <nil>, want store: content does not match its digest",
+		sim:  "TestWrongBytesAreNotKept", simSays: "offers wrong bytes",
+	},
+	{
+		guarantee: "a catalog that does not continue another is foreign to it: ignore the epoch",
+		file:      "pkg/catalog/snapshot.go",
+		old:       "	case !Continues(s.ancestors, s.position, child):\n",
+		broken:    "	case false:\n",
+		pkg:       "./pkg/catalog", test: "TestScenarios",
+		says: "--- FAIL: TestScenarios/heal",
+		sim:  "TestUnknownHistory", simSays: "has another history",
+	},
+	{
+		guarantee: "a record never goes back: accept an older revision",
+		file:      "pkg/catalog/follow.go",
+		old:       "held.Revision < rec.Revision || m.outdated(ref)",
+		broken:    "true || held.Revision < rec.Revision || m.outdated(ref)",
+		pkg:       "./pkg/catalog", test: "TestScenarios",
+		says: "--- FAIL: TestScenarios/follow",
+		sim:  "TestOlderRecordFromAnotherParent", simSays: "monotonic: ",
+	},
+	{
+		guarantee: "bytes cross a link once: let every member fetch",
+		file:      "pkg/agent/internal/replicate/source/neighbors.go",
+		old:       "if !roster.IsCarrier || n.Config.Headquarters() {",
+		broken:    "if n.Config.Headquarters() {",
+		sim:       "TestThreeTiers", simSays: "once per link: ",
+	},
+	{
+		guarantee: "what was acknowledged is seen at every member: read a member's own catalog without " +
+			"asking the root",
+		file:   "pkg/tree/sync.go",
+		old:    "	conn, err := n.cfg.Dial(ctx, addr)\n",
+		broken: "	if true {\n		return 0, nil\n	}\n	conn, err := n.cfg.Dial(ctx, addr)\n",
+		pkg:    "./pkg/tree", test: "TestSync_ShowsAcknowledgedChanges",
+		says: "is not visible at",
+		sim:  "TestNoOldAnswers", simSays: "lacks an acknowledged push",
+	},
+	{
+		guarantee: "a deposed root answers with nothing old: let it confirm its leadership without a majority",
+		file:      "pkg/tree/sync.go",
+		old:       "	case servers == 1:\n",
+		broken:    "	case servers >= 1:\n",
+		pkg:       "./pkg/tree", test: "TestSync_NeedsMajority",
+		says: "a root without a majority confirmed its leadership: <nil>",
+		sim:  "TestNoOldAnswers", simSays: "whose majority it can't reach",
+	},
+	{
+		guarantee: "a tag moves only with its signatures: leave them out",
+		file:      "pkg/reconcile/plan.go",
+		old:       "!p.named || p.done(digest) {",
+		broken:    "!p.named || p.done(digest) || p.referrers[digest] {",
+		sim:       "TestThreeTiers", simSays: "complete: ",
+	},
+	{
+		guarantee: "publish succeeds only with enough copies: don't wait for them",
+		file:      "pkg/agent/internal/api/admin/publish.go",
+		old:       "p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()",
+		broken:    "p.Done = ended && p.GetRevision() > 0",
+		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
+	},
+}
+
+func main() {
+	root, err := os.Getwd()
+	if err == nil {
+		err = run(root)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "mutants:", err)
+		os.Exit(1)
+	}
+}
+
+func run(root string) error {
+	dir, err := os.MkdirTemp("", "fanout-mutants-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	sound := map[string]bool{}
+	survived := 0
+	for _, m := range trials() {
+		if name := m.pkg + " " + m.test; !sound[name] {
+			if out, err := test(m, ""); err != nil {
+				return fmt.Errorf("%s fails without any mutation: %w\n%s", name, err, tail(out))
+			}
+			sound[name] = true
+		}
+		overlay, err := m.overlay(root, dir)
+		if err != nil {
+			return fmt.Errorf("%s: %w", m.guarantee, err)
+		}
+		began := time.Now()
+		out, err := test(m, overlay)
+		switch {
+		case err == nil:
+			survived++
+			fmt.Printf("SURVIVED  %s (%s %s)\n", m.guarantee, m.pkg, m.test)
+		case bytes.Contains(out, []byte("[build failed]")) ||
+			bytes.Contains(out, []byte("building the binaries")):
+			return fmt.Errorf("%s: it does not compile:\n%s", m.guarantee, tail(out))
+		case !bytes.Contains(out, []byte(m.says)):
+			return fmt.Errorf("%s: %s %s fails, and does not say %q:\n%s", m.guarantee, m.pkg, m.test, m.says,
+				tail(out))
+		default:
+			fmt.Printf("caught    %s (%s %s, %s)\n", m.guarantee, m.pkg, m.test,
+				time.Since(began).Round(time.Second))
+		}
+	}
+	if survived > 0 {
+		return fmt.Errorf("%d of %d survived", survived, len(trials()))
+	}
+	return nil
+}
+
+// overlay writes the broken file and the overlay description for Go.
+func (m mutant) overlay(root, dir string) (string, error) {
+	path := filepath.Join(root, m.file)
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	if n := strings.Count(string(content), m.old); n != 1 {
+		return "", fmt.Errorf("%s contains the text to replace %d times, not once: update the mutation:\n%s",
+			m.file, n, m.old)
+	}
+	broken := filepath.Join(dir, strings.ReplaceAll(m.file, "/", "_"))
+	if err := os.WriteFile(broken, []byte(strings.Replace(string(content), m.old, m.broken, 1)),
+		0o600); err != nil {
+		return "", err
+	}
+	text, err := json.Marshal(map[string]map[string]string{"Replace": {path: broken}})
+	if err != nil {
+		return "", err
+	}
+	overlay := filepath.Join(dir, "overlay.json")
+	return overlay, os.WriteFile(overlay, text, 0o600)
+}
+
+// test runs the mutant's test. Tests that build binaries pass the overlay on through GOFLAGS.
+func test(m mutant, overlay string) ([]byte, error) {
+	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-count=1", "-timeout", "10m")
+	cmd.Env = os.Environ()
+	if overlay != "" {
+		cmd.Env = append(cmd.Env, "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)
+	}
+	return cmd.CombinedOutput()
+}
+
+func tail(out []byte) []byte { return out[max(0, len(out)-2000):] }

@@ -1,0 +1,112 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+// callsTimeout bounds the question to another member.
+const callsTimeout = 8 * time.Second
+
+// Calls implements adminv1.AdminServiceServer. Each member has the calls that came to it.
+func (s *Server) Calls(req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse]) error {
+	actor, err := s.actor(stream.Context())
+	if err != nil {
+		return err
+	}
+	all, err := s.ownCalls(req)
+	if err != nil {
+		return err
+	}
+	if !req.GetHere() {
+		var mu sync.Mutex
+		var wg sync.WaitGroup
+		for _, m := range s.otherMembers() {
+			wg.Go(func() {
+				list, err := s.callsOf(stream.Context(), m.Addr, actor, req)
+				if err != nil {
+					list = append(list, &adminv1.CallsResponse{Site: m.Site, Missing: true, Message: wording.Of(err)})
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				all = append(all, list...)
+			})
+		}
+		wg.Wait()
+	}
+	slices.SortStableFunc(all, func(a, b *adminv1.CallsResponse) int {
+		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
+	})
+	for _, c := range all {
+		if err := stream.Send(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Server) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
+	about := func(subject string) bool { return concerns(subject, req.GetRef()) }
+	var since time.Time
+	if req.GetSince() != nil {
+		since = req.GetSince().AsTime()
+	}
+	list, err := s.Parts.Calls(since, func(c calls.Call) bool {
+		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, about))
+	})
+	out := make([]*adminv1.CallsResponse, 0, len(list))
+	for _, c := range list {
+		out = append(out, &adminv1.CallsResponse{Time: timestamppb.New(c.At), Site: s.Parts.Config.Site, User: c.User,
+			Identity: c.Identity, Action: c.Action, Subjects: c.Subjects, From: c.From, Result: c.Result, Message: c.Message})
+	}
+	return out, err
+}
+
+// concerns reports whether a subject of a call, which can be a pattern, includes a ref or a repository.
+func concerns(subject, about string) bool {
+	subject, _, _ = strings.Cut(subject, "@")
+	repository, tag, _ := strings.Cut(subject, ":")
+	wanted, wantedTag, _ := strings.Cut(about, ":")
+	return subject == about || catalog.MatchPatterns([]string{repository}, nil, wanted) &&
+		(wantedTag == "" || tag == wantedTag || tag == "" && plan.IsPattern(repository))
+}
+
+// callsOf asks another member.
+func (s *Server) callsOf(
+	ctx context.Context, addr, actor string, req *adminv1.CallsRequest,
+) (out []*adminv1.CallsResponse, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
+	defer cancel()
+	conn, err := s.Parts.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	stream, err := adminv1.NewAdminServiceClient(conn).Calls(peers.OnBehalf(ctx, actor),
+		&adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true})
+	for err == nil {
+		var c *adminv1.CallsResponse
+		if c, err = stream.Recv(); err == nil {
+			out = append(out, c)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return out, nil
+	}
+	return out, err
+}

@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"math"
+	"os"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// maxCatalogPart bounds one message of a saved catalog, in bytes.
+const maxCatalogPart = 1 << 20
+
+// SaveCatalog implements adminv1.AdminServiceServer. Any member saves what it has, since it may be the last one.
+func (s *Server) SaveCatalog(
+	_ *adminv1.SaveCatalogRequest, stream grpc.ServerStreamingServer[adminv1.SaveCatalogResponse],
+) error {
+	if _, err := s.actor(stream.Context()); err != nil {
+		return err
+	}
+	snap := s.Parts.Node.Catalog()
+	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
+		return status.Errorf(codes.FailedPrecondition,
+			"site %s has no complete catalog now: it is being created, received or restored", s.Parts.Config.Site)
+	}
+	_, err := snap.Portable().WriteTo(partWriter(func(b []byte) error { return stream.Send(&adminv1.SaveCatalogResponse{Data: b}) }))
+	return err
+}
+
+// partWriter writes parts that fit into a message.
+type partWriter func([]byte) error
+
+func (w partWriter) Write(b []byte) (int, error) {
+	n := 0
+	for n < len(b) {
+		end := min(n+maxCatalogPart, len(b))
+		if err := w(b[n:end]); err != nil {
+			return n, err
+		}
+		n = end
+	}
+	return n, nil
+}
+
+// partReader reads the parts of a stream.
+type partReader struct {
+	next func() ([]byte, error)
+	part []byte
+}
+
+func (r *partReader) Read(b []byte) (int, error) {
+	for len(r.part) == 0 {
+		part, err := r.next()
+		if err != nil {
+			return 0, err
+		}
+		r.part = part
+	}
+	n := copy(b, r.part)
+	r.part = r.part[n:]
+	return n, nil
+}
+
+// RestoreCatalog implements adminv1.AdminServiceServer.
+func (s *Server) RestoreCatalog(
+	stream grpc.ClientStreamingServer[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse],
+) error {
+	ctx := stream.Context()
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.headquarters("restore the catalog"); err != nil {
+		return err
+	}
+	root, err := s.root().Find(ctx, askRoot)
+	if err != nil {
+		return err
+	}
+	if root != nil {
+		to, err := root.RestoreCatalog(peers.OnBehalf(ctx, actor))
+		return forward.RelayUp(stream, to, err)
+	}
+	// The catalog is checked before anything changes, and it would not fit into memory twice.
+	file, err := os.CreateTemp(s.Parts.Config.DataDir, "restore-")
+	if err != nil {
+		return catalogStatus(err)
+	}
+	defer file.Close()
+	_ = os.Remove(file.Name()) // so that a crash leaves nothing behind
+	upload, records := &partReader{next: func() ([]byte, error) {
+		r, err := stream.Recv()
+		return r.GetData(), err
+	}}, 0
+	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error { records++; return nil })
+	if err != nil {
+		return catalogStatus(err)
+	}
+	at, err := s.Parts.Node.RestoreRecords(ctx, actor, saved, recordsIn(file))
+	if err != nil {
+		s.Parts.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
+		return catalogStatus(err)
+	}
+	from := saved.Position()
+	s.Parts.Events.Normal("CatalogRestored", "",
+		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
+			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
+			phrase.Count(len(saved.Rollouts()), "rollout"),
+			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
+	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
+		Revision: at.GetRevision(), Records: uint64(records)})
+}
+
+// recordsIn yields the records of a saved catalog.
+func recordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
+	return func(yield func(*catalogv1.Record, error) bool) {
+		enough := errors.New("enough")
+		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
+			if !yield(rec, nil) {
+				return enough
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, enough) {
+			yield(nil, err)
+		}
+	}
+}
+
+// AcceptEpoch implements adminv1.AdminServiceServer.
+func (s *Server) AcceptEpoch(
+	ctx context.Context, req *adminv1.AcceptEpochRequest,
+) (*adminv1.AcceptEpochResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.AcceptEpoch,
+		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
+			epoch, held, err := s.Parts.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
+			if err != nil {
+				return nil, catalogStatus(err)
+			}
+			s.Parts.Events.Normal("EpochAccepted", "",
+				fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
+					held.GetEpoch(), held.GetRevision()))
+			return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(),
+				HeldRevision: held.GetRevision()}, nil
+		})
+}
+
+// catalogStatus converts an error of these calls for the caller.
+func catalogStatus(err error) error {
+	switch {
+	case errors.Is(err, tree.ErrRefused):
+		return status.Error(codes.FailedPrecondition, strings.TrimPrefix(err.Error(), tree.ErrRefused.Error()+": "))
+	case errors.Is(err, tree.ErrNotRoot):
+		return status.Error(codes.Unavailable, "the root of the group has just changed")
+	case errors.Is(err, catalog.ErrCorrupt):
+		return status.Error(codes.InvalidArgument, err.Error())
+	case errors.Is(err, tree.ErrUnknownOutcome):
+		return status.Error(codes.Aborted, wording.Error(err))
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return status.Error(status.FromContextError(err).Code(), wording.Error(err))
+	}
+	if _, ok := status.FromError(err); ok {
+		return err
+	}
+	return status.Error(codes.Unavailable, wording.Error(err))
+}

@@ -1,0 +1,243 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// maxResolved bounds the conflicts that one call resolves, since a record remembers only so many digests that lost.
+const maxResolved = 10
+
+// Conflicts implements adminv1.AdminServiceServer.
+func (s *Server) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (*adminv1.ConflictsResponse, error) {
+	return atHeadquarters(ctx, s, "ask for conflicts", readCatalog, req, adminv1.AdminServiceClient.Conflicts,
+		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
+			resp := &adminv1.ConflictsResponse{}
+			for c := range s.Parts.Node.Catalog().AllConflicts() {
+				resp.Conflicts = append(resp.Conflicts, s.Parts.conflictInfo(c))
+			}
+			return resp, nil
+		})
+}
+
+// conflictInfo describes a conflict, and what its ref shows now.
+func (p *Parts) conflictInfo(c *catalogv1.Conflict) *adminv1.ConflictInfo {
+	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
+	_, rec := p.Desired.Record(ref)
+	info := &adminv1.ConflictInfo{
+		Ref: ref.String(), NotedAt: c.GetNotedAt(), Reason: c.GetReason(),
+		Loser: &adminv1.ConflictSide{Digest: c.GetTarget().GetDigest(), Site: c.GetSite(),
+			PushedAt: c.GetPushedAt(), PushedBy: c.GetPushedBy()},
+		Winner: &adminv1.ConflictSide{
+			Digest: c.GetWinner(), Site: c.GetWinnerSite(), PushedAt: c.GetWinnerPushedAt(),
+			PublishedBy: c.GetWinnerPublishedBy(),
+			PushedBy:    publish.PushedBy(c.GetWinnerPublishedBy()), Revision: c.GetRevision(),
+		},
+		Now: &adminv1.ConflictSide{
+			Digest: catalog.TagDigest(rec), Site: rec.GetOrigin(), PushedAt: rec.GetPushedAt(),
+			PublishedBy: rec.GetPublishedBy(),
+			PushedBy:    publish.PushedBy(rec.GetPublishedBy()), Revision: rec.GetRevision(),
+		},
+	}
+	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == c.GetWinner() { // recorded by an early version
+		info.Winner.Site, info.Winner.PushedAt = info.Now.GetSite(), info.Now.GetPushedAt()
+		info.Winner.PublishedBy, info.Winner.PushedBy = info.Now.GetPublishedBy(), info.Now.GetPushedBy()
+	}
+	return info
+}
+
+// SettleConflict implements adminv1.AdminServiceServer. A site that has the content makes one change: the record
+// shows the digest that is kept, and remembers those that lost, which are no longer listed.
+func (s *Server) SettleConflict(
+	ctx context.Context, req *adminv1.SettleConflictRequest,
+) (*adminv1.SettleConflictResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.headquarters("settle conflicts"); err != nil {
+		return nil, err
+	}
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
+		if err := s.root().Sync(ctx); err != nil {
+			return nil, err
+		}
+		return s.resolveConflict(ctx, ref, req, actor)
+	})
+}
+
+func (s *Server) resolveConflict(
+	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
+) (*adminv1.SettleConflictResponse, error) {
+	snap := s.Parts.Node.Catalog()
+	raw, err := s.Parts.Overview.Named(ref)
+	if err != nil {
+		return nil, err
+	}
+	rec, losers := s.Parts.Desired.Project(raw), slices.Collect(snap.Conflicts(ref))
+	if len(losers) == 0 {
+		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
+	}
+	p := &catalogv1.Publish{Expect: raw.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+		PushedAt: timestamppb.New(time.Now())}
+	for _, c := range losers {
+		if d := c.GetTarget().GetDigest(); !slices.Contains(p.Settles, d) && len(p.Settles) < maxResolved {
+			p.Settles = append(p.Settles, d)
+		}
+	}
+	keep := req.GetKeep()
+	lost := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
+	switch {
+	case catalog.TagDigest(rec) == keep:
+		p.Target = rec.GetTarget()
+	case lost >= 0 && losers[lost].GetSite() != s.Parts.Config.Site:
+		return s.resolveAt(ctx, losers[lost].GetSite(), actor, req)
+	case lost >= 0:
+		p.Target, p.Referrers, err = s.localImage(ctx, ref, keep)
+	case slices.ContainsFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
+		// It won, and was replaced since: no site keeps it on purpose, but a registry may still have it.
+		p.Target, p.Referrers, err = s.localImage(ctx, ref, keep)
+		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
+			return s.resolveAnywhere(ctx, ref, actor, req, losers)
+		}
+	default:
+		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
+			keep, ref, choices(rec, losers, ""))
+	}
+	if err != nil {
+		return nil, err
+	}
+	got, err := s.Parts.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, rec.GetTraceparent(), actor,
+		func(ctx context.Context) (*catalogv1.Record, error) {
+			return s.Parts.Publisher.ProposePublish(ctx, p, actor)
+		})
+	switch {
+	case errors.Is(err, causes.ErrChanged):
+		return nil, causes.ErrChanged
+	case err != nil:
+		return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+	case got.GetRevision() == raw.GetRevision():
+		return nil, causes.ErrChanged // another call has resolved it
+	}
+	resolved := 0
+	for _, c := range losers {
+		if slices.Contains(p.Settles, c.GetTarget().GetDigest()) {
+			resolved++
+		}
+	}
+	s.Parts.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
+	return &adminv1.SettleConflictResponse{Ref: ref.String(), Digest: keep, Revision: got.GetRevision(),
+		Settled: uint32(resolved), Losers: p.GetSettles()}, nil
+}
+
+// choices lists the digests that can be kept, without one that is gone.
+func choices(rec *catalogv1.Record, losers []*catalogv1.Conflict, gone string) string {
+	var out []string
+	named := []string{gone}
+	add := func(digest, what string) {
+		if digest != "" && !slices.Contains(named, digest) {
+			named = append(named, digest)
+			out = append(out, digest+" ("+what+")")
+		}
+	}
+	add(catalog.TagDigest(rec), "shown now")
+	for _, c := range losers {
+		add(c.GetTarget().GetDigest(), "lost, held at "+c.GetSite())
+	}
+	for _, c := range losers {
+		add(c.GetWinner(), "won then")
+	}
+	return strings.Join(out, " or ")
+}
+
+// resolveAt forwards the call to the site that has the content to keep.
+func (s *Server) resolveAt(
+	ctx context.Context, site, actor string, req *adminv1.SettleConflictRequest,
+) (*adminv1.SettleConflictResponse, error) {
+	for _, m := range s.otherMembers() {
+		if m.Site != site || peers.Forwarded(ctx) {
+			continue
+		}
+		conn, err := s.Parts.Dial(ctx, m.Addr)
+		if err != nil {
+			return nil, status.Error(codes.Unavailable, wording.Error(err))
+		}
+		return adminv1.NewAdminServiceClient(conn).SettleConflict(peers.OnBehalf(ctx, actor), req)
+	}
+	return nil, status.Errorf(codes.Unavailable,
+		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)
+}
+
+// resolveAnywhere forwards the call to the other members, one after another, until one has the content to keep.
+func (s *Server) resolveAnywhere(
+	ctx context.Context, ref catalog.Ref, actor string, req *adminv1.SettleConflictRequest,
+	losers []*catalogv1.Conflict,
+) (*adminv1.SettleConflictResponse, error) {
+	var failures []string
+	for _, m := range s.otherMembers() {
+		r, err := s.resolveAt(ctx, m.Site, actor, req)
+		switch status.Code(err) {
+		case codes.OK:
+			return r, nil
+		case codes.FailedPrecondition: // it does not have the content either
+		default:
+			failures = append(failures, m.Site+": "+wording.Of(err))
+		}
+	}
+	_, rec := s.Parts.Desired.Record(ref)
+	text := fmt.Sprintf("%s won then and was replaced since, and no registry of headquarters that answers still "+
+		"has all of it", req.GetKeep())
+	if len(failures) > 0 {
+		text += " (" + strings.Join(failures, "; ") + ")"
+	}
+	return nil, status.Errorf(codes.FailedPrecondition, "%s: push it again, or keep %s", text,
+		choices(rec, losers, req.GetKeep()))
+}
+
+// localImage returns an image with its referrers, if this site's registry has all of it.
+func (s *Server) localImage(
+	ctx context.Context, ref catalog.Ref, digest string,
+) (target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor, err error) {
+	if s.Parts.Registry == nil {
+		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Parts.Config.Site)
+	}
+	if err := s.Parts.Registry.Restore(ctx, ref.Repository, digest); err != nil {
+		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+	}
+	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, digest)
+	if err == nil {
+		err = s.Parts.Auditor.CheckContent(ctx, ref, target)
+	}
+	if err != nil {
+		return nil, nil, status.Errorf(codes.FailedPrecondition,
+			"the registry of %s no longer has all of %s (%s); push it again", s.Parts.Config.Site, digest, s.Parts.Explainer.Summarize(err))
+	}
+	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
+	if err != nil {
+		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+	}
+	return target, found, nil
+}

@@ -1,0 +1,181 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// changesAtOnce bounds the changes in one proposal.
+const changesAtOnce = 200
+
+// Deletions implements adminv1.AdminServiceServer.
+func (s *Server) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
+	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
+		return atSubscriber(ctx, s, req.GetGroup(), readCatalog, req, adminv1.AdminServiceClient.Deletions,
+			s.subscriptionDeletions)
+	}
+	return atHeadquarters(ctx, s, "ask for deletions", readCatalog, req, adminv1.AdminServiceClient.Deletions,
+		s.deletions)
+}
+
+func (s *Server) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
+	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
+	var last catalog.Ref
+	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
+	for d := range s.Parts.Node.Catalog().DeletionsAfter(last) {
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
+			resp.Next = last.String()
+			break
+		}
+		last = ref
+		_, rec := s.Parts.Desired.Record(ref)
+		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
+			NotedAt: d.GetNotedAt(), State: "noted"}
+		switch {
+		case d.GetRestore():
+			info.State = "restoring"
+		case d.GetExpires():
+			info.State = "expiring"
+		case d.GetHeld():
+			info.State = "held"
+		}
+		resp.Deletions = append(resp.Deletions, info)
+	}
+	return resp, nil
+}
+
+// selectDeletions returns the refs that a user named, or all refs whose deletion waits for approval. A deletion of each
+// must be listed.
+func (s *Server) selectDeletions(refs []string, all bool) ([]catalog.Ref, error) {
+	snap := s.Parts.Node.Catalog()
+	named := map[catalog.Ref]bool{}
+	for _, text := range refs {
+		ref, err := overview.ParseRef(text)
+		if err != nil {
+			return nil, err
+		}
+		named[ref] = true
+	}
+	var out []catalog.Ref
+	for d := range snap.AllDeletions() { // those of one ref follow each other
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		if (named[ref] || all && d.GetHeld()) && (len(out) == 0 || out[len(out)-1] != ref) {
+			out = append(out, ref)
+		}
+		delete(named, ref)
+	}
+	for ref := range named {
+		return nil, status.Errorf(codes.NotFound,
+			"no deletion of %s is listed; 'fanoutctl deletions list' shows those that are", ref)
+	}
+	return out, nil
+}
+
+// AllowDeletions implements adminv1.AdminServiceServer.
+func (s *Server) AllowDeletions(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest,
+) (*adminv1.AllowDeletionsResponse, error) {
+	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
+		return atSubscriber(ctx, s, req.GetGroup(), changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+			s.allowSubscription)
+	}
+	return atHeadquarters(ctx, s, "allow deletions", changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+		s.allowDeletions)
+}
+
+// allowDeletions deletes in the name of the user. So these deletions do not count towards the limit for what disappears
+// from a registry.
+func (s *Server) allowDeletions(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
+) (*adminv1.AllowDeletionsResponse, error) {
+	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
+	if err != nil {
+		return nil, err
+	}
+	snap := s.Parts.Node.Catalog()
+	done, changed, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
+		rec, _ := snap.Get(ref)
+		return &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{
+			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+		}}}
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.Parts.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
+	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: changed}, nil
+}
+
+// RestoreDeletions implements adminv1.AdminServiceServer.
+func (s *Server) RestoreDeletions(
+	ctx context.Context, req *adminv1.RestoreDeletionsRequest,
+) (*adminv1.RestoreDeletionsResponse, error) {
+	return atHeadquarters(ctx, s, "restore deletions", changeCatalog, req,
+		adminv1.AdminServiceClient.RestoreDeletions, s.restoreDeletions)
+}
+
+// restoreDeletions records the decision. The sites put the refs back when they receive it.
+func (s *Server) restoreDeletions(
+	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
+) (*adminv1.RestoreDeletionsResponse, error) {
+	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
+	if err != nil {
+		return nil, err
+	}
+	done, _, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
+		return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
+			Repository: ref.Repository, Tag: ref.Tag, Restore: true,
+		}}}
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.Parts.Events.Normal("DeletionsRestored", "", fmt.Sprintf("%d, by %s", done, actor))
+	return &adminv1.RestoreDeletionsResponse{Settled: done}, nil
+}
+
+// proposeAll proposes a change for each ref, many at once. It counts those that are done, and those whose record has
+// changed meanwhile. If one fails, those before it stay done, and another call does the rest.
+func (s *Server) proposeAll(
+	ctx context.Context, actor string, refs []catalog.Ref, change func(catalog.Ref) *catalogv1.Change,
+) (done, changed uint32, err error) {
+	for len(refs) > 0 {
+		part := refs[:min(changesAtOnce, len(refs))]
+		refs = refs[len(part):]
+		var changes []*catalogv1.Change
+		for _, ref := range part {
+			changes = append(changes, change(ref))
+		}
+		pctx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
+		results, err := s.Parts.Node.Propose(pctx, actor, changes...)
+		cancel()
+		if err != nil {
+			return done, changed, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))
+		}
+		for i, r := range results {
+			switch {
+			case r.Err == nil, errors.Is(r.Err, catalog.ErrUnchanged):
+				done++
+			case errors.Is(r.Err, catalog.ErrConflict), errors.Is(r.Err, catalog.ErrStale):
+				changed++
+			default:
+				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, part[i], r.Err)
+			}
+		}
+	}
+	return done, changed, nil
+}

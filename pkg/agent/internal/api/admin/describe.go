@@ -1,0 +1,293 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// describeTimeout bounds each question to other agents or to the registry.
+	describeTimeout = 5 * time.Second
+	// describeEvents bounds the events in a description.
+	describeEvents = 20
+)
+
+// Kinds of subjects.
+const (
+	kindGroup = "group"
+	kindSite  = "site"
+	kindRef   = "ref"
+)
+
+// subject is what a user named: a group, a site or a ref.
+type subject struct{ kind, name string }
+
+func (x subject) String() string { return x.kind + "/" + x.name }
+
+// findSubject returns what a name stands for. A name with several meanings is refused, with the ways to write each.
+func (p *Parts) findSubject(view tree.HealthView, name string) (subject, error) {
+	exists := map[string]func(string) bool{
+		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(view), n) },
+		kindSite:  func(n string) bool { return overview.FindSite(view, n) != nil },
+		kindRef:   func(n string) bool { _, ok := p.Overview.FindRef(n); return ok },
+	}
+	var found []subject
+	for _, kind := range []string{kindGroup, kindSite, kindRef} {
+		if exists[kind](name) {
+			found = append(found, subject{kind, name})
+		}
+	}
+	if kind, rest, ok := strings.Cut(name, "/"); ok && exists[kind] != nil && exists[kind](rest) {
+		found = append(found, subject{kind, rest})
+	}
+	switch len(found) {
+	case 1:
+		if found[0].kind == kindRef {
+			ref, _ := p.Overview.FindRef(found[0].name)
+			found[0].name = ref.String()
+		}
+		return found[0], nil
+	case 0:
+		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), p.Overview.RefsLike(name))
+		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
+			"'fanoutctl tree' and 'fanoutctl images' list them")+p.Overview.WhyIncomplete())
+	}
+	var ways []string
+	for _, x := range found {
+		ways = append(ways, x.String())
+	}
+	return subject{}, status.Errorf(codes.InvalidArgument, "%q has several meanings; write one of: %s", name,
+		strings.Join(ways, ", "))
+}
+
+// Describe implements adminv1.AdminServiceServer.
+func (s *Server) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*adminv1.DescribeResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	d, err := atRoot(ctx, s, actor, explain, req, adminv1.AdminServiceClient.Describe,
+		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
+			return s.describe(ctx, req.GetName(), actor, "")
+		})
+	if noRoot := s.Parts.Overview.WhyNoRoot(); noRoot != "" && forward.WithoutRoot(err) && !peers.Forwarded(ctx) {
+		return s.describe(ctx, req.GetName(), actor, noRoot)
+	}
+	return d, err
+}
+
+// describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
+func (s *Server) describe(ctx context.Context, name, actor, noRoot string) (*adminv1.DescribeResponse, error) {
+	view := s.Parts.Node.Health()
+	x, err := s.Parts.findSubject(view, name)
+	if ref, perr := catalog.ParseRef(name); perr == nil && status.Code(err) == codes.NotFound {
+		if _, ferr := s.Parts.Overview.Find(ctx, ref); ferr == nil { // a new push
+			x, err = s.Parts.findSubject(view, name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.Now(),
+		Headquarters: s.Parts.Config.Headquarters()}
+	group, site := x.name, ""
+	switch x.kind {
+	case kindGroup:
+		s.Parts.describeGroup(d, view)
+	case kindSite:
+		s.Parts.describeSite(d, view)
+		group, site = overview.FindSite(view, x.name).GetGroup(), x.name
+	default:
+		s.Parts.describeRef(ctx, d)
+		s.Parts.describeContent(ctx, d)
+	}
+	q := newEventQuery(s, x)
+	sources := q.sources(view)
+	if noRoot != "" {
+		d.Notes = append(d.Notes, "only what "+s.Parts.Config.Site+" knows itself: "+noRoot)
+		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Parts.Config.Site })
+	} else {
+		if x.kind != kindRef {
+			s.describeActivity(ctx, d, group, site, actor)
+		}
+		if cut := s.Parts.Overview.CutOff(); cut != nil {
+			d.Notes = append(d.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
+		}
+	}
+	events := q.gather(peers.OnBehalf(ctx, actor), sources)
+	d.Events = events[max(0, len(events)-describeEvents):]
+	return d, nil
+}
+
+// describeActivity asks for what is not reported regularly: who has a vote, and what is being fetched.
+func (s *Server) describeActivity(ctx context.Context, d *adminv1.DescribeResponse, group, site, actor string) {
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	m, err := s.Members(ctx, &adminv1.MembersRequest{Group: group})
+	switch {
+	case err != nil:
+		d.Notes = append(d.Notes, "who has a vote is not known: "+wording.Of(err))
+	case m.GetGroup() != group:
+		d.Notes = append(d.Notes, "who has a vote is not known: the group's root has an older version")
+	default:
+		d.Servers = slices.DeleteFunc(m.GetMembers(), func(x *adminv1.MemberInfo) bool {
+			return site != "" &&
+				x.GetSite() != site
+		})
+	}
+	top := s.gatherTop(ctx, actor, topScope{group, site})
+	for _, x := range top.GetAbsent() {
+		if x.GetSite() == site && site != "" || grouppath.Within(group, x.GetGroup()) {
+			d.Notes = append(d.Notes, fmt.Sprintf("what %s fetches is not known: %s",
+				cmp.Or(x.GetSite(), x.GetGroup()), x.GetReason()))
+		}
+	}
+	for _, x := range top.GetTransfers() {
+		if x.GetGroup() == group && (site == "" || x.GetSite() == site) {
+			d.Transfers = append(d.Transfers, x)
+		}
+	}
+}
+
+// describeContent adds the size and the platforms of an image, if its manifests are here.
+func (p *Parts) describeContent(ctx context.Context, d *adminv1.DescribeResponse) {
+	rec := d.GetShown()
+	if rec.GetTarget() == nil || rec.GetDeleted() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	d.ImageBytes, _ = p.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
+	if m, err := p.Content.ReadManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
+		d.Platforms = registry.Platforms(m.Content)
+	}
+}
+
+func (p *Parts) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView) {
+	all := p.Overview.Tree("").GetGroups()
+	d.Group = findGroup(all, d.GetName())
+	for _, g := range all {
+		if g.GetParent() == d.GetName() && g != d.GetGroup() {
+			g.Members = nil
+			d.Children = append(d.Children, g)
+		}
+	}
+	for _, h := range view.Groups {
+		if h.GetGroup() == d.GetName() {
+			d.Demand, d.Keep, d.Parents, d.FallbackParents = h.GetDemand(), h.GetKeep(), h.GetParents(), h.GetFallbackParents()
+			d.KeepRule = h.GetKeepRule()
+			noteParents(d, h)
+		}
+	}
+	if d.GetName() == p.Config.Group {
+		d.Settings = p.Node.Catalog().Settings()
+	}
+	d.Rollouts = p.findRollouts(func(r *catalogv1.Rollout) bool {
+		return !catalog.Ended(r) && slices.ContainsFunc(r.GetGroups(),
+			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == d.GetName() })
+	})
+	p.noteHeadquarters(d)
+}
+
+// noteParents explains why a group that must have parents has none in the answer.
+func noteParents(d *adminv1.DescribeResponse, h *treev1.GroupHealth) {
+	if len(h.GetParents()) == 0 && grouppath.Parent(h.GetGroup()) != "" {
+		d.Notes = append(d.Notes, "its configured parents are not known: its root has not reported them yet, or "+
+			"has an older version")
+	}
+}
+
+// noteHeadquarters adds a note about what only headquarters knows.
+func (p *Parts) noteHeadquarters(d *adminv1.DescribeResponse) {
+	if !p.Config.Headquarters() {
+		d.Notes = append(d.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
+			"headquarters only", p.Config.Group))
+	}
+}
+
+func (p *Parts) describeSite(d *adminv1.DescribeResponse, view tree.HealthView) {
+	h := overview.FindSite(view, d.GetName())
+	d.Incarnation = h.GetIncarnation()
+	if g := findGroup(p.Overview.Tree(h.GetGroup()).GetGroups(), h.GetGroup()); g != nil {
+		g.Members = slices.DeleteFunc(g.GetMembers(),
+			func(m *adminv1.TreeMember) bool { return m.GetSite() != d.GetName() })
+		d.Group = g
+	}
+	if d.Pending = p.PendingAt(d.GetName()); d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
+		note := fmt.Sprintf("%d refs are pending, of which %d are listed", d.GetPending().GetRefsTotal(),
+			len(d.GetPending().GetRefs()))
+		if d.GetName() != p.Config.Site {
+			note += "; the agent of " + d.GetName() + " may list more"
+		}
+		d.Notes = append(d.Notes, note)
+	}
+	for c := range p.Node.Catalog().AllConflicts() {
+		if c.GetSite() == d.GetName() {
+			d.Conflicts = append(d.Conflicts, p.conflictInfo(c))
+		}
+	}
+}
+
+func (p *Parts) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
+	ref, _ := p.Overview.FindRef(d.GetName())
+	snap := p.Node.Catalog()
+	rec, ok := snap.Get(ref)
+	if !ok {
+		return // its record was removed just now
+	}
+	d.Record, d.Shown = rec, p.Desired.Project(rec)
+	if note := urgentNote(rec); note != "" {
+		d.Notes = append(d.Notes, note)
+	}
+	d.Sites = p.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+	for c := range snap.Conflicts(ref) {
+		d.Conflicts = append(d.Conflicts, p.conflictInfo(c))
+	}
+	d.Policy = snap.PolicyFor(ref.Repository)
+	d.Rollouts = p.findRollouts(func(r *catalogv1.Rollout) bool {
+		return slices.ContainsFunc(r.GetItems(), func(i *catalogv1.RolloutItem) bool {
+			return i.GetRepository() == ref.Repository && i.GetTag() == ref.Tag
+		})
+	})
+	p.noteHeadquarters(d)
+}
+
+// findRollouts returns the rollouts that match, newest first.
+func (p *Parts) findRollouts(match func(*catalogv1.Rollout) bool) (out []*catalogv1.Rollout) {
+	for _, r := range slices.Backward(p.Node.Catalog().Rollouts()) {
+		if match(r) {
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+func findGroup(groups []*adminv1.TreeGroup, path string) *adminv1.TreeGroup {
+	for _, g := range groups {
+		if g.GetGroup() == path {
+			return g
+		}
+	}
+	return nil
+}

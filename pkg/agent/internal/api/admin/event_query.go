@@ -1,0 +1,326 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// eventSource is an agent, or a group below, that has events about a subject.
+type eventSource struct {
+	group, site string // site is empty for a group that is asked through its root
+	ask         func(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error
+}
+
+func (t *eventSource) key() string { return t.group + " " + t.site }
+
+// eventQuery collects the events about a subject from all its sources. If an agent is reached by another route than
+// before, it sends its past events again; these are recognised and dropped.
+type eventQuery struct {
+	server     *Server
+	subject    subject
+	routes     map[string]string     // by group below: the attached group through which it was reached last
+	sourcesNow func() []*eventSource // those that exist now
+	isRoot     func() bool           // whether this agent is still the root
+
+	mu       sync.Mutex           // held while an event is sent, so that the events of a site stay in order on all routes
+	taken    view.EventCursor     // the events so far
+	reported map[string]time.Time // by site and message: when it was last reported that a source can't be asked
+}
+
+// newEventQuery returns a query about a subject.
+func newEventQuery(s *Server, x subject) *eventQuery {
+	q := &eventQuery{server: s, subject: x, routes: map[string]string{}, isRoot: s.Parts.Node.IsRoot,
+		reported: map[string]time.Time{}}
+	q.sourcesNow = func() []*eventSource { return q.sources(s.Parts.Node.Health()) }
+	return q
+}
+
+// take sends an event, unless it came before.
+func (q *eventQuery) take(ev *adminv1.EventsResponse, send sendEvent) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.isNew(ev) {
+		return nil
+	}
+	return send(ev)
+}
+
+// isNew records an event, and reports whether it is new.
+func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
+	if ev.GetReason() == view.NotAsked { // its time is that of a question, and earlier events of its site may still come
+		key, at := ev.GetSite()+" "+ev.GetMessage(), ev.GetTime().AsTime()
+		before, again := q.reported[key]
+		q.reported[key] = at
+		return !again || at.Sub(before) > repeatAfter
+	}
+	if !q.taken.Before(ev) {
+		return false
+	}
+	q.taken.Note(ev)
+	return true
+}
+
+// sources returns the sources of the subject: this agent, the members of its group, and the groups through which the
+// groups below are reached.
+func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
+	p, x := q.server.Parts, q.subject
+	groups := map[string]string{} // by site
+	for _, h := range health.Sites {
+		groups[h.GetSite()] = h.GetGroup()
+	}
+	relevant := func(ev *adminv1.EventsResponse) bool { return x.concerns(ev, groups) }
+	ref := ""
+	if x.kind == kindRef {
+		ref = x.name
+	}
+	through := map[string]bool{}
+	for _, h := range health.Sites {
+		group, site := h.GetGroup(), h.GetSite()
+		switch {
+		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name:
+		case site == p.Config.Site:
+			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
+				send func(*adminv1.EventsResponse) error) error {
+				return p.ownEvents(ctx, follow, ref, send)
+			}})
+		case group == p.Config.Group:
+			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
+				send func(*adminv1.EventsResponse) error) error {
+				client, err := p.Overview.Reach(ctx, site)
+				if err != nil {
+					return err
+				}
+				return relayEvents(ctx, client, &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
+					relevant, send)
+			}})
+		default:
+			if child := q.route(group, p.Node.Toward); !through[child] {
+				through[child] = true
+				out = append(out, q.childSource(child, relevant))
+			}
+		}
+	}
+	return out
+}
+
+// childSource returns the source for a group below.
+func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResponse) bool) *eventSource {
+	return &eventSource{group: child, ask: func(ctx context.Context, follow bool,
+		send func(*adminv1.EventsResponse) error) error {
+		t, ok := q.server.Parts.Node.Toward(child)
+		if !ok {
+			return status.Errorf(codes.Unavailable, "%s is not attached here", child)
+		}
+		err := relayEvents(ctx, adminv1.NewAdminServiceClient(t.Conn), &adminv1.EventsRequest{Follow: follow,
+			Of: q.subject.String()}, relevant, send)
+		if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
+			return nil // it does not subscribe to the ref
+		}
+		return err
+	}}
+}
+
+// route returns the attached group through which a group below is reached: now, or else last. So a group that is lost
+// is reported once, and not again under its other route.
+func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)) string {
+	if t, ok := toward(group); ok {
+		q.routes[group] = t.Group
+	}
+	return cmp.Or(q.routes[group], group)
+}
+
+// concerns reports whether an event is about the subject. Agents with an older version do not know subjects, and send
+// all their events. groups has the group of each known site.
+func (x subject) concerns(ev *adminv1.EventsResponse, groups map[string]string) bool {
+	if x.kind == kindRef {
+		return telemetry.Concerns(ev, x.name)
+	}
+	if ev.GetReason() == view.NotAsked {
+		return true // its site is the agent that asked
+	}
+	if x.kind == kindSite {
+		return ev.GetSite() == x.name
+	}
+	group, known := groups[ev.GetSite()]
+	return !known || group == x.name
+}
+
+// relayEvents asks another agent, and sends the events that are relevant.
+func relayEvents(
+	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.EventsRequest,
+	relevant func(*adminv1.EventsResponse) bool, send sendEvent,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	from, err := client.Events(ctx, req)
+	return forward.Relay(from, err, func(ev *adminv1.EventsResponse) error {
+		if !relevant(ev) {
+			return nil
+		}
+		return send(ev)
+	})
+}
+
+// all sends the past events of all sources in the order of their times, and then, with follow, each new event. A
+// source that can't be asked is reported by an event with the reason view.NotAsked, and asked again.
+func (q *eventQuery) all(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error {
+	for _, ev := range q.gather(ctx, q.sourcesNow()) {
+		if err := send(ev); err != nil {
+			return err
+		}
+	}
+	if !follow {
+		return nil
+	}
+	return q.follow(ctx, send)
+}
+
+// follow follows all sources, while groups attach and detach. It ends when this agent is no longer the root, since then
+// another one hears from the groups below.
+func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
+	g, ctx := errgroup.WithContext(ctx)
+	followed := map[string]context.CancelFunc{}
+	g.Go(func() error {
+		for {
+			now := map[string]bool{}
+			for _, t := range q.sourcesNow() {
+				now[t.key()] = true
+				if followed[t.key()] != nil {
+					continue
+				}
+				sctx, stop := context.WithCancel(ctx)
+				followed[t.key()] = stop
+				g.Go(func() error {
+					defer stop()
+					err := q.followSource(sctx, t, send)
+					if sctx.Err() != nil && ctx.Err() == nil {
+						return nil // another route has replaced it
+					}
+					return err
+				})
+			}
+			for key, stop := range followed {
+				if !now[key] {
+					stop()
+					delete(followed, key)
+				}
+			}
+			if !wait.Sleep(ctx, askAgain) {
+				return ctx.Err()
+			}
+			if !q.isRoot() {
+				return status.Errorf(codes.Unavailable, "%s is no longer the root of %s",
+					q.server.Parts.Config.Site, q.server.Parts.Config.Group)
+			}
+		}
+	})
+	return g.Wait()
+}
+
+// followSource sends the new events of one source, until ctx ends or sending fails.
+func (q *eventQuery) followSource(
+	ctx context.Context, t *eventSource, send func(*adminv1.EventsResponse) error,
+) error {
+	reported := ""
+	for {
+		var sending error
+		err := t.ask(ctx, true, func(ev *adminv1.EventsResponse) error {
+			reported = ""
+			sending = q.take(ev, send)
+			return sending
+		})
+		if sending != nil {
+			return sending
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil && reported != wording.Of(err) {
+			reported = wording.Of(err)
+			if err := q.take(q.notAsked(t, err), send); err != nil {
+				return err
+			}
+		}
+		if !wait.Sleep(ctx, askAgain) {
+			return ctx.Err()
+		}
+	}
+}
+
+// gather returns the past events of some sources, oldest first.
+func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []*adminv1.EventsResponse) {
+	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, eventsTimeout))
+	defer cancel()
+	keep := func(ev *adminv1.EventsResponse) error {
+		out = append(out, ev)
+		return nil
+	}
+	var g errgroup.Group
+	g.SetLimit(overview.AgentsAtOnce)
+	for _, t := range sources {
+		g.Go(func() error {
+			err := t.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.take(ev, keep) })
+			if err != nil {
+				return q.take(q.notAsked(t, err), keep)
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // keep never fails
+	return inOrder(out)
+}
+
+// inOrder sorts events by the clocks of their sites. The events of one site stay in their order, even if its clock
+// was set back.
+func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
+	type placed struct {
+		ev *adminv1.EventsResponse
+		at time.Time
+	}
+	latest := map[string]time.Time{}
+	all := make([]placed, len(list))
+	for i, ev := range list {
+		at := ev.GetTime().AsTime()
+		if ev.GetReason() != view.NotAsked { // its time is that of a question
+			if before := latest[ev.GetSite()]; at.Before(before) {
+				at = before
+			}
+			latest[ev.GetSite()] = at
+		}
+		all[i] = placed{ev, at}
+	}
+	slices.SortStableFunc(all, func(a, b placed) int { return a.at.Compare(b.at) })
+	for i, x := range all {
+		list[i] = x.ev
+	}
+	return list
+}
+
+// notAsked returns the event that the events of a source are missing.
+func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
+	ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Warning", Reason: view.NotAsked,
+		Site: q.server.Parts.Config.Site, Count: 1}
+	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + wording.Of(err)
+	if q.subject.kind == kindRef {
+		ev.Ref = q.subject.name
+	}
+	return ev
+}

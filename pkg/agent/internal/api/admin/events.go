@@ -1,0 +1,104 @@
+package admin
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// eventsTimeout bounds the question for the events of others; each tier has a little less time than the one above.
+	eventsTimeout = 8 * time.Second
+	// askAgain is the wait before a source that was lost is asked again.
+	askAgain = 2 * time.Second
+	// repeatAfter is for how long it is not reported again that a source can't be asked. A source that is followed is
+	// asked twice: for its past events, and for new ones.
+	repeatAfter = 2 * eventsTimeout
+)
+
+// Events implements adminv1.AdminServiceServer. Without a subject it returns the events of this agent. With one, the
+// root asks all agents that have events about it.
+func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
+	ctx := stream.Context()
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	if s.Tunnel && req.GetOf() == "" { // groups above read only what they name
+		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
+	}
+	if req.GetOf() == "" || req.GetHere() {
+		return s.Parts.ownEvents(ctx, req.GetFollow(), req.GetOf(), stream.Send)
+	}
+	return streamAtRoot(s, actor, askRoot, req, stream, adminv1.AdminServiceClient.Events, func() error {
+		x, err := s.Parts.findSubject(s.Parts.Node.Health(), req.GetOf())
+		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
+			x, err = subject{kindRef, ref.String()}, nil
+			if !s.Tunnel {
+				ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Normal",
+					Reason: view.NotKnown, Site: s.Parts.Config.Site, Ref: ref.String(), Count: 1}
+				ev.Message = "it is not in the catalog yet; its events are shown when they come" +
+					s.Parts.Overview.Nearby(ref)
+				if err := stream.Send(ev); err != nil {
+					return err
+				}
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return newEventQuery(s, x).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
+	})
+}
+
+// followedRef returns the ref that a request follows. It need not exist yet, but must have a tag: otherwise every
+// word could be a ref.
+func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
+	name := strings.TrimPrefix(req.GetOf(), kindRef+"/")
+	if !req.GetFollow() || !strings.Contains(name, ":") {
+		return catalog.Ref{}, false
+	}
+	ref, err := overview.ParseRef(name)
+	return ref, err == nil
+}
+
+// sendEvent sends one event.
+type sendEvent = func(*adminv1.EventsResponse) error
+
+// ownEvents sends the events of this agent, or those about one ref.
+func (p *Parts) ownEvents(ctx context.Context, follow bool, ref string, send sendEvent) error {
+	var n uint64
+	for {
+		list, next, wake := p.Events.Since(n)
+		for _, ev := range list {
+			if ref != "" && !telemetry.Concerns(ev, ref) {
+				continue
+			}
+			if err := send(ev); err != nil {
+				return err
+			}
+		}
+		n = next
+		if !follow {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-wake:
+		}
+	}
+}

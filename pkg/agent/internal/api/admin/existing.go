@@ -1,0 +1,100 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// listExisting sends the refs that registries of headquarters had before fanout and that are not published: first those
+// of this site, in order, and then what only other members have.
+func (s *Server) listExisting(
+	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+) error {
+	ctx := stream.Context()
+	if req.GetRef() != "" {
+		return status.Error(codes.InvalidArgument,
+			"a list of existing images takes patterns of repositories, not a ref")
+	}
+	patterns := req.GetRepositories()
+	for _, p := range patterns {
+		if err := pattern.Repositories.Check(p); err != nil {
+			return status.Error(codes.InvalidArgument, err.Error())
+		}
+	}
+	if err := s.root().Sync(ctx); err != nil {
+		return err // a ref that was just published would be listed again
+	}
+	sent := map[string]bool{}
+	send := func(ref string) error {
+		if sent[ref] {
+			return nil
+		}
+		sent[ref] = true
+		return stream.Send(&adminv1.PublishResponse{Ref: ref})
+	}
+	var sendErr error
+	err := s.Parts.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
+		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil, ref.Repository) {
+			sendErr = send(ref.String())
+		}
+		return sendErr == nil
+	})
+	if err := errors.Join(err, sendErr); err != nil {
+		return err
+	}
+	last := &adminv1.PublishResponse{Done: true}
+	if !peers.Forwarded(ctx) {
+		last.Message = s.existingElsewhere(ctx, req, actor, send)
+	}
+	return stream.Send(last)
+}
+
+// existingElsewhere sends what other members list. It returns a message about those that did not answer.
+func (s *Server) existingElsewhere(
+	ctx context.Context, req *adminv1.PublishRequest, actor string, send func(ref string) error,
+) string {
+	var silent []string
+	for _, m := range s.otherMembers() {
+		if err := s.existingAt(ctx, m.Addr, req, actor, send); err != nil {
+			s.Parts.Logger.Info("a member did not list its old images", "member", m.Site, "error", err)
+			silent = append(silent, m.Site)
+		}
+	}
+	if len(silent) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("no list came from %s, which may have more", strings.Join(silent, ", "))
+}
+
+func (s *Server) existingAt(
+	ctx context.Context, addr string, req *adminv1.PublishRequest, actor string, send func(ref string) error,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
+	defer cancel()
+	conn, err := s.Parts.Dial(ctx, addr)
+	if err != nil {
+		return err
+	}
+	from, err := adminv1.NewAdminServiceClient(conn).Publish(peers.OnBehalf(ctx, actor), req)
+	return forward.Relay(from, err, func(r *adminv1.PublishResponse) error {
+		if r.GetRef() == "" {
+			return nil
+		}
+		return send(r.GetRef())
+	})
+}

@@ -1,0 +1,170 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// lookAgain is the wait before a registry is asked again that is about to show a push.
+const lookAgain = 50 * time.Millisecond
+
+// newer are the verdicts on a registry that shows something which the catalog doesn't have.
+var newer = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
+
+// Look answers what a publish of a ref would enter. It changes nothing.
+func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
+	ref, err := overview.ParseRef(name)
+	if err != nil {
+		return nil, err
+	}
+	if catalog.PinnedDigest(ref.Tag) != "" {
+		return s.lookForPin(ctx, ref)
+	}
+	p := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
+	if s.Parts.Registry == nil {
+		return p, nil
+	}
+	if err := s.root().Sync(ctx); err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	for {
+		digest, v, err := s.judge(ctx, ref)
+		if errors.Is(err, registry.ErrProxyCache) {
+			return p, nil
+		}
+		if err != nil {
+			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Parts.Explainer.Summarize(err))
+		}
+		k := queue.KeyOf(ref)
+		// The notification of a push orders it against another; it may be on its way.
+		early := v.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
+		if (early || s.Parts.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookAgain) {
+			continue
+		}
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if digest == "" || !slices.Contains(newer, v.Action) {
+			return p, nil
+		}
+		p.Digest = digest
+		if p.Message = s.whyRefused(ref, v); p.GetMessage() == "" {
+			p.Message = s.addContent(ctx, ref, p)
+		}
+		p.Found = promotion.FoundNew
+		if p.GetMessage() != "" {
+			p.Found = promotion.FoundKept
+		}
+		return p, nil
+	}
+}
+
+// judge returns what the registry shows under a ref, and what a publish would do about it.
+func (s *Server) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
+	_, rec := s.Parts.Desired.Record(ref)
+	st, err := s.Parts.Stored(ref)
+	if err != nil {
+		return "", reconcile.Verdict{}, err
+	}
+	digest, err := s.Parts.Registry.Observe(ctx, ref)
+	if err != nil {
+		return "", reconcile.Verdict{}, err
+	}
+	in := s.Parts.History.MergeInput(ref, rec, st, digest)
+	in.Distrusted = s.Parts.History.Distrusted(ref, st, digest)
+	if rec == nil {
+		in.Existing = false // the user names it
+	}
+	return digest, reconcile.Merge(in), nil
+}
+
+// whyRefused returns why a publish of what the registry shows would be refused; empty if it would not.
+func (s *Server) whyRefused(ref catalog.Ref, v reconcile.Verdict) string {
+	if v.Action != reconcile.Publish {
+		return v.Reason
+	}
+	return s.Parts.Node.Catalog().WhyHeld(ref)
+}
+
+// addContent adds the content to what was found, or returns why it can't be published.
+func (s *Server) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.PublishResponse) string {
+	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, p.GetDigest())
+	if err != nil {
+		return s.Parts.Explainer.Summarize(err)
+	}
+	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, p.GetDigest(), closure.Manifests)
+	if err != nil {
+		return s.Parts.Explainer.Summarize(err)
+	}
+	p.Target, p.Referrers = target, found
+	return ""
+}
+
+// lookAt asks one member what its registry shows under a ref.
+func (s *Server) lookAt(
+	ctx context.Context, site string, ref catalog.Ref, actor string,
+) (*adminv1.PublishResponse, error) {
+	if site == s.Parts.Config.Site {
+		return s.Look(ctx, ref.String())
+	}
+	client, err := s.Parts.Overview.Reach(ctx, site)
+	if err != nil {
+		return nil, err
+	}
+	return firstOf(ctx, client, actor, &adminv1.PublishRequest{Look: ref.String()})
+}
+
+// firstOf returns the first answer to a publish.
+func firstOf(ctx context.Context, client adminv1.AdminServiceClient, actor string, req *adminv1.PublishRequest) (
+	*adminv1.PublishResponse, error,
+) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := client.Publish(peers.OnBehalf(ctx, actor), req)
+	if err != nil {
+		return nil, err
+	}
+	p, err := stream.Recv()
+	if errors.Is(err, io.EOF) {
+		return nil, errors.New("its agent did not answer")
+	}
+	return p, err
+}
+
+func (s *Server) publishAt(ctx context.Context, site string, ref catalog.Ref, actor string) error {
+	// The ref may come from a pattern.
+	if err := guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{ref.Repository}}); err != nil {
+		return err
+	}
+	if site == s.Parts.Config.Site {
+		_, err := s.PublishHere(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
+		return err
+	}
+	client, err := s.Parts.Overview.Reach(ctx, site)
+	if err != nil {
+		return err
+	}
+	_, err = firstOf(ctx, client, actor, &adminv1.PublishRequest{Ref: ref.String()})
+	return err
+}

@@ -1,0 +1,69 @@
+package admin
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// pin answers a publish of a digest, or of image IDs.
+func (s *Server) pin(
+	req *adminv1.PublishRequest, ref catalog.Ref, actor string, out grpc.ServerStreamingServer[adminv1.PublishResponse],
+) error {
+	ctx := out.Context()
+	r, err := s.Parts.Pins.Begin(actor, req.GetPinFor().AsDuration())
+	if err != nil {
+		return err
+	}
+	if len(req.GetImageIds()) > 0 {
+		return s.pinIDs(ctx, r, req.GetImageIds(), out.Send)
+	}
+	rec, _, err := r.Pin(ctx, ref)
+	if err != nil {
+		return err
+	}
+	note := r.Note(rec)
+	return s.followPublish(ctx, req, ref, rec, stream[adminv1.PublishResponse]{ctx: ctx,
+		send: func(p *adminv1.PublishResponse) error {
+			p.PinnedUntil, p.Message = catalog.PinnedUntil(rec), joinNotes(p.GetMessage(), note)
+			return out.Send(p)
+		}})
+}
+
+// pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
+// this agent knows the caller's roles.
+func (s *Server) pinIDs(ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error) error {
+	var groups []*adminv1.TreeGroup
+	err := s.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
+		send: func(t *adminv1.TreeResponse) error { groups = t.GetGroups(); return nil }})
+	if err != nil {
+		return err
+	}
+	added, err := r.PinIDs(ctx, ids, groups, send)
+	if err != nil {
+		return err
+	}
+	quiet := stream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
+	for _, p := range added {
+		ref, _ := catalog.ParseRef(p.GetRef())
+		if rec, _ := s.Parts.Node.Catalog().Get(ref); catalog.IsPin(rec) {
+			if err := s.followPublish(ctx, nil, ref, rec, quiet); err != nil {
+				return err
+			}
+		}
+	}
+	return send(&adminv1.PublishResponse{Done: true})
+}
+
+// lookForPin answers a look with the image that this site's registry has for a pin. That is never a push.
+func (s *Server) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
+	image, err := s.Parts.Pins.Read(ctx, ref)
+	return &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true,
+		Target: image.Descriptor, Referrers: image.Referrers}, s.Parts.Explainer.CallerError(ctx, ref, err)
+}

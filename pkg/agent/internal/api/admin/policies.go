@@ -1,0 +1,92 @@
+package admin
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/named"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Policies implements adminv1.AdminServiceServer.
+func (s *Server) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*adminv1.PoliciesResponse, error) {
+	return atHeadquarters(ctx, s, "ask for policies", readCatalog, req, adminv1.AdminServiceClient.Policies,
+		func(context.Context, *adminv1.PoliciesRequest, string) (*adminv1.PoliciesResponse, error) {
+			return &adminv1.PoliciesResponse{Policies: s.Parts.Node.Catalog().Policies()}, nil
+		})
+}
+
+// SetPolicies implements adminv1.AdminServiceServer.
+func (s *Server) SetPolicies(
+	ctx context.Context, req *adminv1.SetPoliciesRequest,
+) (*adminv1.SetPoliciesResponse, error) {
+	return atHeadquarters(ctx, s, "set policies", changeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
+		s.setPolicies)
+}
+
+func (s *Server) setPolicies(
+	ctx context.Context, req *adminv1.SetPoliciesRequest, actor string,
+) (*adminv1.SetPoliciesResponse, error) {
+	for tries := 0; ; tries++ {
+		set, err := newPolicies(req, s.Parts.Node.Catalog().Policies())
+		if err != nil {
+			return nil, err
+		}
+		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.Policies())
+		if len(found) > 0 {
+			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
+		}
+		err = s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)) {
+			continue // another call changed them meanwhile: both changes count
+		}
+		if err != nil {
+			return nil, changeStatus(err)
+		}
+		s.Parts.Events.Normal("PoliciesSet", "", phrase.Count(len(set.GetPolicies()), "policy",
+			"policies")+", by "+actor)
+		snap := s.Parts.Node.Catalog()
+		return &adminv1.SetPoliciesResponse{Policies: snap.Policies(),
+			Warnings: faults.FabricOf(snap, s.Parts.Config.Group).Policies()}, nil
+	}
+}
+
+// Plans implements adminv1.AdminServiceServer.
+func (s *Server) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1.PlansResponse, error) {
+	return atHeadquarters(ctx, s, "ask for plans", readCatalog, req, adminv1.AdminServiceClient.Plans,
+		func(context.Context, *adminv1.PlansRequest, string) (*adminv1.PlansResponse, error) {
+			return &adminv1.PlansResponse{Plans: s.Parts.Node.Catalog().Plans()}, nil
+		})
+}
+
+// SetPlan implements adminv1.AdminServiceServer.
+func (s *Server) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, error) {
+	return atHeadquarters(ctx, s, "store plans", changeCatalog, req, adminv1.AdminServiceClient.SetPlan,
+		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
+			resp, err := s.Planner().SetPlan(ctx, req, actor)
+			return resp, asStatus(err)
+		})
+}
+
+// newPolicies returns the change that a request makes to the current policies.
+func newPolicies(req *adminv1.SetPoliciesRequest, current []*catalogv1.Policy) (*catalogv1.SetPolicies, error) {
+	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
+		return &catalogv1.SetPolicies{Policies: req.GetPolicies()}, nil
+	}
+	all, unknown, ok := named.Apply(current, req.GetPolicies(), req.GetRemove())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound,
+			"there is no policy %q; 'fanoutctl policy list' lists those that are", unknown)
+	}
+	return &catalogv1.SetPolicies{Policies: all, Compare: true, Expect: current}, nil
+}

@@ -1,0 +1,123 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// rolloutIDLength is the number of characters in the ID of a rollout.
+const rolloutIDLength = 10
+
+// StartRollout implements adminv1.AdminServiceServer.
+func (s *Server) StartRollout(
+	ctx context.Context, req *adminv1.StartRolloutRequest,
+) (*adminv1.StartRolloutResponse, error) {
+	return atHeadquarters(ctx, s, "promote", changeCatalog, req, adminv1.AdminServiceClient.StartRollout,
+		s.startRollout)
+}
+
+func (s *Server) startRollout(
+	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
+) (*adminv1.StartRolloutResponse, error) {
+	plans := s.Planner()
+	if f := req.GetRelease(); f != nil && !req.GetDryRun() {
+		done, err := s.Parts.Releases.Take(ctx, f.GetName())
+		if err != nil {
+			return nil, err
+		}
+		defer done()
+	}
+	if resp, err := plans.Released(ctx, req); resp != nil || err != nil {
+		return resp, err
+	}
+	p, planWarnings, err := plans.Plan(req, s.Parts.Node.Health())
+	if err != nil {
+		return nil, err
+	}
+	items, warnings, err := plans.Items(ctx, req, actor)
+	if err != nil {
+		return nil, err
+	}
+	if err := mayPublish(ctx, items); err != nil { // the request may name another target
+		return nil, err
+	}
+	if policy := s.Parts.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
+		p.AllGroups = false
+		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
+			"requires an approval, and the plan has none before its wave", policy.GetName()))
+	}
+	items, unchanged, before := plans.Changing(p, items, req.GetRelease())
+	if before != nil {
+		// The versions name what was asked for, since before may have more refs, or fewer.
+		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
+		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked)}, nil
+	}
+	ends := plans.Ends(req, items)
+	for _, r := range ends {
+		if err := mayPublish(ctx, r.GetItems()); err != nil {
+			return nil, status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s", r.GetId(), status.Convert(err).Message())
+		}
+	}
+	resp := &adminv1.StartRolloutResponse{Warnings: warnings}
+	for _, w := range planWarnings {
+		resp.Warnings = append(resp.Warnings, w.String())
+	}
+	plans.RolledBack(items, unchanged, resp)
+	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: strings.ToLower(rand.Text()[:rolloutIDLength]),
+		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
+		DespiteRollback: req.GetDespiteRollback()}
+	start.Rollout.Urgent = req.GetUrgent() && s.Parts.Node.Catalog().Level() >= catalog.LifecycleLevel
+	if err := plans.Supersede(start, ends, resp); err != nil {
+		return nil, err
+	}
+	if req.GetDryRun() {
+		if err := s.Parts.Node.Catalog().CheckStart(start, actor); err != nil {
+			return nil, changeStatus(err)
+		}
+		resp.Rollout = promotion.Planned(s.Parts.Node.Catalog(), start.Rollout, actor)
+		plans.Preview(ctx, resp, actor)
+		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Parts.Env, s.Parts.Config.Rollouts, p)...)
+		return resp, nil
+	}
+	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
+	start.Rollout.Traceparent = span.Traceparent()
+	if err := s.Parts.Node.Change(ctx, actor,
+		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
+		return nil, changeStatus(err)
+	}
+	resp.Rollout = cmp.Or(s.Parts.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
+	rollout.TracePromotion(span, resp.Rollout)
+	resp.Warnings = append(resp.Warnings, plans.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
+	return resp, nil
+}
+
+// mayPublish returns an error if the caller may not change the refs of a rollout.
+func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
+	return guard.Allow(ctx, rollout.Action(access.Publish, items))
+}
+
+// Planner returns the promotion planner.
+func (s *Server) Planner() *promotion.Planner {
+	p := s.Parts
+	return &promotion.Planner{
+		Config: p.Config, Node: p.Node, Registry: p.Registry, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview,
+		Explainer: p.Explainer, Events: p.Events, Record: p.Desired.Record, Policies: p.Policies,
+		CatalogName: p.CatalogName, ReferrersOf: p.Publisher.ReferrersOf, Look: s.lookAt, Publish: s.publishAt,
+	}
+}

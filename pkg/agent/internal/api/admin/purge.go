@@ -1,0 +1,56 @@
+package admin
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Purge implements adminv1.AdminServiceServer.
+func (s *Server) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
+	return atHeadquarters(ctx, s, "unpublish --purge", changeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
+}
+
+func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor string) (*adminv1.PurgeResponse, error) {
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+	if s.Parts.Node.Catalog().Level() < catalog.LifecycleLevel {
+		return nil, status.Errorf(codes.FailedPrecondition, "nothing was purged: upgrade all agents of %s first; "+
+			"until then, 'fanoutctl unpublish' without --purge deletes only the tag", s.Parts.Config.Group)
+	}
+	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.PurgeResponse, error) {
+		rec, err := s.Parts.Overview.Named(ref)
+		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
+			rec, err = s.Parts.Publisher.Unpinned(ctx, ref)
+		}
+		already := catalog.IsPurge(rec)
+		var parts overview.SharedParts
+		if err == nil {
+			parts = s.Parts.Overview.SharedParts(rec)
+		}
+		if err == nil && !already && !req.GetDryRun() {
+			rec, err = s.Parts.Publisher.Purge(ctx, rec, actor)
+		}
+		if errors.Is(err, causes.ErrChanged) {
+			return nil, err
+		} else if err != nil {
+			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+		}
+		resp := s.Parts.Overview.Purge(rec)
+		resp.Deletion.Already, resp.Shared, resp.SharedWith = already, parts.Manifests, parts.With
+		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)
+		return resp, nil
+	})
+}

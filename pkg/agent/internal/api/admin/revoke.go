@@ -1,0 +1,90 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// Revoke implements adminv1.AdminServiceServer.
+func (s *Server) Revoke(ctx context.Context, req *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
+	return atHeadquarters(ctx, s, "revoke certificates", changeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
+}
+
+func (s *Server) revoke(
+	ctx context.Context, req *adminv1.RevokeRequest, actor string,
+) (*adminv1.RevokeResponse, error) {
+	id, err := s.owner(req)
+	if err != nil {
+		return nil, err
+	}
+	if id == (identity.ID{Group: s.Parts.Config.Group, Site: s.Parts.Config.Site}) && !req.GetUndo() {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
+			"member lead first, with 'fanoutctl member lead'", id.Site)
+	}
+	// A revocation changes the table, and one with only grants is administered by the person who last changed it.
+	if faults.GrantsOnly(s.Parts.Node.Catalog().Access()) != nil {
+		if err := guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Parts.Config.Group}); err != nil {
+			return nil, err
+		}
+	}
+	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
+		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
+	switch {
+	case err != nil:
+		return nil, changeStatus(err)
+	case unchanged != "":
+		return nil, status.Error(codes.FailedPrecondition, unchanged)
+	case req.GetUndo():
+		s.Parts.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
+	default:
+		s.Parts.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+	}
+	return &adminv1.RevokeResponse{Id: id.String()}, nil
+}
+
+// TakeOver implements adminv1.AdminServiceServer.
+func (s *Server) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
+	return atHeadquarters(ctx, s, "take repositories over", changeCatalog, req, adminv1.AdminServiceClient.TakeOver,
+		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
+			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
+		})
+}
+
+// owner returns whose certificates a request is about.
+func (s *Server) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
+	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
+	if strings.HasPrefix(req.GetUser(), access.OIDC) {
+		return id, status.Errorf(codes.InvalidArgument, "%s logs in and has no certificate; remove their roles with "+
+			"'fanoutctl access apply', and disable them at the login server", req.GetUser())
+	}
+	if name := req.GetUser(); name != "" { // as roles name them: hq/guangdong/bob
+		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
+	}
+	if id.Site != "" && id.Group == "" {
+		for _, h := range s.Parts.Node.Health().Sites {
+			if h.GetSite() == id.Site {
+				id.Group = h.GetGroup()
+			}
+		}
+		if id.Group == "" {
+			return id, status.Errorf(codes.NotFound, "no site %s is known; name its group with --group if it existed", id.Site)
+		}
+	}
+	if err := id.Validate(); err != nil {
+		return id, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return id, nil
+}

@@ -1,0 +1,185 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// changeStatus converts the error of a proposed change for the user who asked for it.
+func changeStatus(err error) error {
+	var refusal *catalog.Refusal
+	switch {
+	case err == nil:
+		return nil
+	case !errors.As(err, &refusal):
+		return status.Error(codes.Unavailable, wording.Error(err))
+	case errors.Is(err, catalog.ErrInvalid):
+		return status.Error(codes.InvalidArgument, refusal.Message)
+	}
+	return status.Error(codes.FailedPrecondition, refusal.Message)
+}
+
+// asStatus is changeStatus for an error that may be a status already.
+func asStatus(err error) error {
+	if _, is := status.FromError(err); is {
+		return err
+	}
+	return changeStatus(err)
+}
+
+// Rollouts implements adminv1.AdminServiceServer.
+func (s *Server) Rollouts(
+	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
+) error {
+	ctx := stream.Context()
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.headquarters("ask for rollouts"); err != nil {
+		return err
+	}
+	return streamAtRoot(s, actor, readCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
+		return s.root().Repeat(ctx, req.GetWatch(), 0, func() error {
+			if req.GetId() == "" {
+				return rollout.List(s.Parts.Node.Catalog(), req, s.Parts.Logger, stream.Send)
+			}
+			r, err := s.Parts.Node.Catalog().FindRollout(req.GetId())
+			if err != nil {
+				return status.Error(codes.Internal, wording.Error(err))
+			}
+			if r == nil {
+				return noRollout(req.GetId())
+			}
+			return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
+				Sites: s.Parts.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Parts.Node.Catalog().Shared(r),
+				WithoutWave: s.Parts.Overview.WithoutWave(r), HalfWay: s.Parts.Node.Catalog().HalfWay(r)})
+		})
+	})
+}
+
+func noRollout(id string) error {
+	return status.Errorf(codes.NotFound, "no rollout %q is kept; 'fanoutctl rollout list --all' lists those that are", id)
+}
+
+// steerVerbs are the verbs that fanoutctl knows.
+var steerVerbs = []string{
+	catalog.SteerPause, catalog.SteerResume, catalog.SteerApprove, catalog.SteerReject, catalog.SteerSkip,
+	catalog.SteerRetry, catalog.SteerAbort, catalog.SteerRollback, catalog.SteerContinue,
+}
+
+// SteerRollout implements adminv1.AdminServiceServer.
+func (s *Server) SteerRollout(
+	ctx context.Context, req *adminv1.SteerRolloutRequest,
+) (*adminv1.SteerRolloutResponse, error) {
+	return atHeadquarters(ctx, s, "steer rollouts", changeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
+		s.steerRollout)
+}
+
+// steerRollout changes nothing, and is no error, if the rollout is already as the request wants it.
+func (s *Server) steerRollout(
+	ctx context.Context, req *adminv1.SteerRolloutRequest, actor string,
+) (*adminv1.SteerRolloutResponse, error) {
+	r := s.Parts.Node.Catalog().Rollout(req.GetId())
+	if r == nil {
+		return s.steerArchived(req)
+	}
+	if req.GetVerb() == catalog.SteerContinue && s.Parts.Node.Catalog().Level() < 3 {
+		return nil, promotion.Older("continue past a check, a window or failures")
+	}
+	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
+		if err := guard.AllowApproval(ctx, r); err != nil {
+			return nil, err
+		}
+	}
+	if req.GetVerb() == catalog.SteerRollback && req.GetPast() == catalog.PastFreezes {
+		if err := s.mayPassFreezes(ctx, r); err != nil {
+			return nil, err
+		}
+	}
+	verb, err := s.verbAfterLostApproval(ctx, r, req.GetVerb())
+	if err != nil {
+		return nil, err
+	}
+	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor,
+		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+			Id: req.GetId(), Verb: verb, Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
+		}}})
+	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
+		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
+	}
+	if err != nil {
+		return nil, changeStatus(err)
+	}
+	s.Parts.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
+		req.GetGroup(), "actor", actor)
+	return &adminv1.SteerRolloutResponse{Rollout: s.Parts.Node.Catalog().Rollout(req.GetId()),
+		Unchanged: unchanged}, nil
+}
+
+// verbAfterLostApproval returns the verb for the catalog. A paused rollout whose approver has lost the role continues
+// only with a new approval. The catalog records that as a resume.
+func (s *Server) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
+	why := rollout.LostApproval(s.Parts.Node.Catalog().Access(), s.Parts.Config.Group, r)
+	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
+		return verb, nil
+	}
+	if guard.Allow(ctx, rollout.Action(access.Approve, r.GetItems())) != nil ||
+		guard.AllowApproval(ctx, r) != nil {
+		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), why)
+	}
+	return catalog.SteerResume, nil
+}
+
+// steerArchived answers a request about a rollout that is archived: nothing can change it.
+func (s *Server) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
+	snap := s.Parts.Node.Catalog()
+	r, err := snap.FindRollout(req.GetId())
+	switch back := req.GetVerb() == catalog.SteerRollback; {
+	case err != nil:
+		return nil, status.Error(codes.Internal, wording.Error(err))
+	case r == nil:
+		return nil, noRollout(req.GetId())
+	case back && r.GetPhase() == catalog.RolloutRolledBack, req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted:
+		return &adminv1.SteerRolloutResponse{Rollout: r, Unchanged: fmt.Sprintf("rollout %s is %s", r.GetId(), r.GetPhase())}, nil
+	case back:
+		return nil, status.Errorf(codes.FailedPrecondition, "rollout %s can't be rolled back: %s", r.GetId(), snap.WhyFinal(r))
+	}
+	return nil, status.Errorf(codes.FailedPrecondition, "rollout %s has ended: it is %s", r.GetId(), r.GetPhase())
+}
+
+// mayPassFreezes returns an error unless the caller could thaw each group whose freeze keeps a group of a rollout as it
+// is, now or later: that group, and those above it.
+func (s *Server) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
+	if s.Parts.Node.Catalog().Level() < catalog.ExceptionLevel {
+		return promotion.Older("take back groups that are frozen")
+	}
+	checked := map[string]bool{}
+	for _, g := range r.GetGroups() {
+		for path := g.GetGroup(); path != "" && !checked[path]; path = grouppath.Parent(path) {
+			checked[path] = true
+			if err := guard.Allow(ctx, access.Action{Verb: access.Operate, Group: path}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

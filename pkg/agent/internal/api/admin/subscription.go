@@ -1,0 +1,105 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Below headquarters, the deletions that wait are those of a changed subscription. The root's configuration counts.
+
+// atSubscriber answers a call at the root of a group below headquarters. An empty group is this agent's own.
+func atSubscriber[Req, Res any](
+	ctx context.Context, s *Server, group string, how rootCall, req *Req,
+	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+	here func(ctx context.Context, req *Req, actor string) (*Res, error),
+) (*Res, error) {
+	actor, err := s.actor(ctx)
+	switch group = strings.TrimRight(group, "/"); {
+	case err != nil:
+		return nil, err
+	case group != "" && group != s.Parts.Config.Group:
+		return atGroupBelow(ctx, s, actor, "decide about the deletions of", group, req, call, func(*Res) {})
+	case s.Parts.Config.Headquarters():
+		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
+			"or leave out --group", group)
+	}
+	return atRoot(ctx, s, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+}
+
+// waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.
+func (s *Server) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
+	add := func(group string, t *treev1.Trouble) {
+		if causes.Exact(t) == causes.CauseSubscription &&
+			!slices.ContainsFunc(out, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
+			out = append(out, &adminv1.WaitingSubscription{Group: group, Summary: t.GetSummary(), Mend: t.GetMend()})
+		}
+	}
+	add(s.Parts.Config.Group, causes.SubscriptionWaits(s.Parts.Desired.SubscriptionLoss()))
+	for _, h := range s.Parts.Node.Health().Sites {
+		if h.GetGroup() != s.Parts.Config.Group {
+			add(h.GetGroup(), h.GetTrouble())
+		}
+	}
+	return out
+}
+
+// subscriptionDeletions lists the tags that the waiting change would remove.
+func (s *Server) subscriptionDeletions(
+	_ context.Context, req *adminv1.DeletionsRequest, _ string,
+) (*adminv1.DeletionsResponse, error) {
+	group, snap := s.Parts.Config.Group, s.Parts.Node.Catalog()
+	waits := s.Parts.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
+	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
+	if !waits {
+		return resp, nil
+	}
+	var last catalog.Ref
+	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
+	for raw := range s.Parts.Desired.WouldRemove(snap, last) {
+		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit {
+			resp.Next = last.String()
+			break
+		}
+		last = catalog.RefOf(raw)
+		resp.Deletions = append(resp.Deletions, &adminv1.DeletionInfo{Ref: last.String(),
+			Digest: catalog.ShownBy(raw, group), Site: group, State: "held"})
+	}
+	return resp, nil
+}
+
+// allowSubscription makes the waiting change the group's setting.
+func (s *Server) allowSubscription(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
+) (*adminv1.AllowDeletionsResponse, error) {
+	group, snap := s.Parts.Config.Group, s.Parts.Node.Catalog()
+	switch {
+	case len(req.GetRefs()) > 0 || !req.GetAll() && req.GetGroup() == "":
+		return nil, status.Errorf(codes.FailedPrecondition, "group %s is not headquarters, so only its changed subscription "+
+			"can be allowed here, and only as a whole; run fanoutctl deletions allow --group %[1]s, or name the refs at "+
+			"an agent of headquarters", group)
+	case !s.Parts.Desired.HoldsSubscription(snap):
+		return nil, status.Errorf(codes.FailedPrecondition, "no change of the subscription waits at %s, the root of %s; "+
+			"change subscribe in the configuration of all members, and restart them", s.Parts.Config.Site, group)
+	}
+	resp := &adminv1.AllowDeletionsResponse{Group: group}
+	for range s.Parts.Desired.WouldRemove(snap, catalog.Ref{}) {
+		resp.Settled++
+	}
+	if err := s.Parts.Node.Change(ctx, actor, s.Parts.Node.OwnSettings()); err != nil {
+		return nil, changeStatus(err)
+	}
+	s.Parts.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", resp.GetSettled(), actor))
+	return resp, nil
+}

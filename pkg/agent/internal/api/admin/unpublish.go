@@ -1,0 +1,191 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// retryChanged repeats an attempt while the ref changes during it.
+func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
+	for tries := range member.ChangeTries {
+		if tries > 0 && !wait.Sleep(ctx, keeper.ChangedWait(e, tries)) {
+			return nil, ctx.Err()
+		}
+		if res, err := attempt(); !errors.Is(err, causes.ErrChanged) {
+			return res, err
+		}
+	}
+	return nil, keepsChanging(ref)
+}
+
+// Unpublish implements adminv1.AdminServiceServer.
+func (s *Server) Unpublish(ctx context.Context, req *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
+	return atHeadquarters(ctx, s, "unpublish", changeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
+}
+
+func (s *Server) unpublish(
+	ctx context.Context, req *adminv1.UnpublishRequest, actor string,
+) (*adminv1.UnpublishResponse, error) {
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UnpublishResponse, error) {
+		rec, err := s.Parts.Overview.Named(ref)
+		if err != nil {
+			return nil, err
+		}
+		already := catalog.Tombstone(rec)
+		if !already {
+			if rec, err = s.Parts.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
+				return nil, err
+			} else if err != nil {
+				return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+			}
+		}
+		resp := &adminv1.UnpublishResponse{
+			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
+			UndoUntil: timestamppb.New(s.Parts.Desired.UndoUntil(rec)),
+			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
+		}
+		if catalog.IsPurge(rec) {
+			resp.UndoUntil = nil
+		}
+		return resp, nil
+	})
+}
+
+// Undo implements adminv1.AdminServiceServer.
+func (s *Server) Undo(ctx context.Context, req *adminv1.UndoRequest) (*adminv1.UndoResponse, error) {
+	return atHeadquarters(ctx, s, "undo", changeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
+}
+
+func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor string) (*adminv1.UndoResponse, error) {
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UndoResponse, error) {
+		rec, ok := s.Parts.Node.Catalog().Get(ref)
+		if !ok {
+			return nil, status.Errorf(codes.NotFound,
+				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
+					"'fanoutctl images --all' lists them", ref, wording.Days(s.Parts.Node.Catalog().HoldTime()))
+		}
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
+				ref, s.Parts.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
+		}
+		rec = s.Parts.Desired.Project(rec) // an expired record may have releases
+		if catalog.IsPurge(rec) || s.Parts.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
+			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
+				"push another image", ref)
+		}
+		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
+			return nil, err
+		}
+		s.undoSignatures(ctx, rec, actor)
+		tctx := s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
+		got, err := s.Parts.Tracer.TracePublish(tctx, telemetry.SpanUndo, ref, "", actor,
+			func(ctx context.Context) (*catalogv1.Record, error) {
+				return s.Parts.Publisher.Undo(ctx, rec, actor)
+			})
+		if errors.Is(err, causes.ErrChanged) {
+			return nil, err
+		}
+		if err != nil {
+			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+		}
+		s.Parts.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
+			got.GetTarget().GetDigest(), got.GetRevision(), actor))
+		digest := got.GetTarget().GetDigest()
+		back := promotion.DescribeBack(s.Parts.Node.Catalog().RolledBack(digest), ref.String(), digest)
+		return &adminv1.UndoResponse{Ref: ref.String(), Digest: digest, Revision: got.GetRevision(),
+			Waiting: s.Parts.Overview.Without(ref, got), RolledBack: back}, nil
+	})
+}
+
+// deletedTogether bounds how much earlier than that of its image the deletion of a signature is published, if a registry
+// has deleted both at once.
+const deletedTogether = time.Minute
+
+// undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.
+// One that a person has unpublished stays deleted.
+func (s *Server) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
+	manifests := s.Parts.Content.Manifests(image.GetTarget().GetDigest())
+	for _, rec := range desired.Signatures(s.Parts.Node.Catalog(), image.GetRepository(), manifests...) {
+		together := catalog.Tombstone(rec) && rec.GetOrigin() != "" &&
+			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < deletedTogether
+		if !together && !catalog.Expired(rec) {
+			continue
+		}
+		ref, rec := catalog.RefOf(rec), s.Parts.Desired.Project(rec)
+		err := s.findContent(ctx, ref, rec.GetTarget().GetDigest())
+		if err == nil {
+			_, err = s.Parts.Publisher.Undo(ctx, rec, actor)
+		}
+		if err != nil {
+			s.Parts.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
+		}
+	}
+}
+
+// findContent makes sure that some registry still has an image, so that it can be published again.
+func (s *Server) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
+	var failures []string
+	if s.Parts.Registry != nil {
+		at := catalog.Ref{Repository: s.Parts.Registry.PlaceOf(ref.Repository, digest), Tag: ref.Tag}
+		target, _, err := s.Parts.Content.ReadClosure(ctx, at.Repository, digest)
+		if err == nil {
+			err = s.Parts.Auditor.CheckContent(ctx, at, target)
+		}
+		if err == nil {
+			return nil
+		}
+		failures = append(failures, s.Parts.Config.Site+": "+wording.Error(err))
+	}
+	rec, _ := s.Parts.Node.Catalog().Get(ref)
+	purpose := &transferv1.Purpose{Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
+		Root: digest}
+	for _, m := range s.otherMembers() {
+		_, err := s.Parts.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
+		if err == nil {
+			return nil
+		}
+		failures = append(failures, m.Site+": "+wording.Error(err))
+	}
+	if _, err := s.Parts.Sites.AskManifests(ctx, s.Parts.Sites.ChildrenWith(ref.Repository), purpose, digest,
+		false); err == nil {
+		return nil // headquarters fetches it from there
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"no registry that answers, at headquarters or below, still has %s of %s (%s); push it again",
+		digest, ref, strings.Join(failures, "; "))
+}

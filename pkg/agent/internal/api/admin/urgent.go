@@ -1,0 +1,32 @@
+package admin
+
+import (
+	"context"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// raise makes a published image urgent, and returns its new record. Below the feature level nothing changes.
+func (s *Server) raise(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, ref := s.Parts, catalog.RefOf(rec)
+	raised, err := keeper.WhileChanged(ctx, p.Env, p.Node.DiskTrouble, func() (*catalogv1.Record, error) {
+		return p.Publisher.Raise(ctx, p.Desired.Project(rec), actor)
+	})
+	return p.Desired.Project(raised), p.Explainer.CallerError(ctx, ref, err)
+}
+
+// urgentNote says until when a record is urgent; "" if it is not. fanoutctl recognises its first words.
+func urgentNote(rec *catalogv1.Record) string {
+	if !catalog.Urgent(rec, time.Now()) {
+		return ""
+	}
+	return "it is urgent until " + rec.GetLifecycle().GetUrgentUntil().AsTime().Format(time.RFC3339)
+}

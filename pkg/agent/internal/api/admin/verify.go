@@ -1,0 +1,214 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+)
+
+const (
+	// viewsEqualTimeout is how long the catalog of a site may differ from this one: records are under way all the time.
+	viewsEqualTimeout = 5 * time.Second
+	// viewTimeout bounds one question for a view.
+	viewTimeout = 10 * time.Second
+	// sitesAtOnce bounds the sites that are verified at the same time.
+	sitesAtOnce = 4
+)
+
+// sendVerify sends a part of the result of a verify.
+type sendVerify func(*adminv1.VerifyResponse) error
+
+// View implements adminv1.AdminServiceServer.
+func (s *Server) View(ctx context.Context, req *adminv1.ViewRequest) (*adminv1.ViewResponse, error) {
+	return atSite(ctx, s, req.GetSite(), req, adminv1.AdminServiceClient.View, func() (*adminv1.ViewResponse, error) {
+		return s.Parts.Auditor.OwnView(req.GetWithin()), nil
+	})
+}
+
+// Verify implements adminv1.AdminServiceServer. The root compares the catalog of a site with its own, and the site
+// compares its registry with its catalog.
+func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse]) error {
+	ctx := stream.Context()
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	if req.GetRepair() && isAgent(actor) {
+		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
+	}
+	if req.GetSite() == s.Parts.Config.Site && peers.Forwarded(ctx) {
+		return s.Parts.verifyHere(ctx, req, actor, stream.Send)
+	}
+	err = streamAtRoot(s, actor, askRoot, req, stream, adminv1.AdminServiceClient.Verify, func() error {
+		if h := s.Parts.Node.SiteHealth(req.GetSite()); h != nil {
+			return s.verifyKnown(ctx, h, req, actor, stream.Send)
+		}
+		if req.GetSite() != "" {
+			return s.verifySite(ctx, req, actor, stream.Send)
+		}
+		return s.verifyAll(ctx, req, actor, stream.Send)
+	})
+	if forward.WithoutRoot(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
+		// This site can still compare its registry with its own catalog.
+		note := &adminv1.Difference{Kind: local.KindCatalogUnknown,
+			Reason: "this site may not have the newest catalog: " + wording.Of(err)}
+		return s.Parts.verifyHere(ctx, req, actor, withDifference(note, stream.Send))
+	}
+	return err
+}
+
+func (p *Parts) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	if err := p.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
+		return err
+	}
+	if req.GetRepair() {
+		p.Logger.Info("verifying and repairing the registry", "actor", actor, "deep", req.GetDeep())
+	}
+	return p.Auditor.Verify(ctx, req, actor, send)
+}
+
+// withDifference adds a difference to the result of a site, before the last message.
+func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
+	return func(m *adminv1.VerifyResponse) error {
+		if done := m.GetDone(); done != nil {
+			if err := send(&adminv1.VerifyResponse{Site: m.GetSite(), Group: m.GetGroup(),
+				What: &adminv1.VerifyResponse_Difference{Difference: d}}); err != nil {
+				return err
+			}
+			var o audit.Outcome
+			o.Add(d)
+			o.Judge(done)
+		}
+		return send(m)
+	}
+}
+
+// verifyAll verifies all sites that are known here, some at a time.
+func (s *Server) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	var mu sync.Mutex
+	sendOne := func(m *adminv1.VerifyResponse) error {
+		mu.Lock()
+		defer mu.Unlock()
+		return send(m)
+	}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(sitesAtOnce)
+	for _, h := range s.Parts.Node.Health().Sites {
+		g.Go(func() error {
+			r := &adminv1.VerifyRequest{
+				Site: h.GetSite(), Deep: req.GetDeep(), Repair: req.GetRepair(), TagsOnly: req.GetTagsOnly(),
+				List: req.GetList(), Within: req.GetWithin(),
+			}
+			return s.verifyKnown(gctx, h, r, actor, sendOne)
+		})
+	}
+	return g.Wait()
+}
+
+// verifyKnown verifies a site that is known here. If the site can't be asked, that is its result, and no error.
+func (s *Server) verifyKnown(
+	ctx context.Context, h *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
+) error {
+	var err error
+	if req.GetRepair() { // the request may name no site
+		err = guard.Allow(ctx, access.Action{Verb: access.Operate, Group: h.GetGroup()})
+	}
+	if err == nil {
+		err = s.verifySite(ctx, req, actor, send)
+	}
+	switch status.Code(err) {
+	case codes.Unavailable, codes.NotFound, codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied:
+		done := &adminv1.VerifyDone{State: "unreachable", Reason: wording.Of(err)}
+		return send(&adminv1.VerifyResponse{Site: h.GetSite(), Group: h.GetGroup(),
+			What: &adminv1.VerifyResponse_Done{Done: done}})
+	}
+	return err
+}
+
+// verifySite compares the catalog of a site with this one, which takes one round trip if they are equal, and asks the
+// site to verify its registry.
+func (s *Server) verifySite(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	if req.GetSite() == s.Parts.Config.Site {
+		return s.Parts.verifyHere(ctx, req, actor, send)
+	}
+	client, err := s.Parts.Overview.Reach(ctx, req.GetSite())
+	if err != nil {
+		return err
+	}
+	difference, err := s.Parts.compareViews(peers.OnBehalf(ctx, actor), client, req)
+	if err != nil {
+		return err
+	}
+	if difference != nil {
+		send = withDifference(difference, send)
+	}
+	from, err := client.Verify(peers.OnBehalf(ctx, actor), req)
+	return forward.Relay(from, err, send)
+}
+
+// compareViews returns how the catalog of a site differs from what this one has for its group, or nil.
+func (p *Parts) compareViews(
+	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.VerifyRequest,
+) (*adminv1.Difference, error) {
+	begin := time.Now()
+	for {
+		vctx, cancel := context.WithTimeout(ctx, viewTimeout)
+		theirs, err := client.View(vctx, &adminv1.ViewRequest{Site: req.GetSite(), Within: req.GetWithin()})
+		cancel()
+		if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
+			err = status.Errorf(codes.Unavailable, "%s does not answer within %s", req.GetSite(), viewTimeout)
+		}
+		if err != nil {
+			return nil, err
+		}
+		snap := p.Node.Catalog()
+		scope := audit.WholeCatalog()
+		if group := theirs.GetGroup(); group != p.Config.Group {
+			g, ok := snap.Group(group)
+			if !ok {
+				return &adminv1.Difference{Kind: local.KindCatalogBehind,
+					Reason: fmt.Sprintf("group %s is not known here", group)}, nil
+			}
+			scope = g.GetDemand()
+		}
+		if audit.ViewDigest(snap, theirs.GetGroup(), scope, theirs.GetPartial(), req.GetWithin()) == theirs.GetView() {
+			return nil, nil
+		}
+		if time.Since(begin) > viewsEqualTimeout {
+			return &adminv1.Difference{Kind: local.KindCatalogBehind, Shown: theirs.GetView(),
+				Reason: describeViews(snap.Position(), theirs)}, nil
+		}
+		if !wait.Sleep(ctx, forward.WatchEvery) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func describeViews(own *catalogv1.Position, theirs *adminv1.ViewResponse) string {
+	switch {
+	case own.GetEpoch() != theirs.GetEpoch():
+		return fmt.Sprintf("its catalog is of epoch %s, this one of %s", theirs.GetEpoch(), own.GetEpoch())
+	case own.GetRevision() != theirs.GetRevision():
+		return fmt.Sprintf("its catalog is at revision %d, this one at %d", theirs.GetRevision(), own.GetRevision())
+	}
+	return fmt.Sprintf("its catalog differs from this one, both at revision %d", own.GetRevision())
+}

@@ -1,0 +1,304 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// whyTimeout bounds the question to the next group on the route.
+	whyTimeout = 10 * time.Second
+	// tierTimeout is how much less time each tier has than the one above. So the lowest one gives up first, and the
+	// others can still answer.
+	tierTimeout = time.Second
+)
+
+// Why implements adminv1.AdminServiceServer. The root answers for its group. It asks the root of the next group on
+// the route, and the last one asks the site itself.
+func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+	if req.GetHere() && peers.Forwarded(ctx) {
+		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Parts.Why.LocalHop(ctx, ref)}}, nil
+	}
+	resp, err := atRoot(ctx, s, actor, explain, req, adminv1.AdminServiceClient.Why,
+		func(ctx context.Context) (*adminv1.WhyResponse, error) {
+			return s.why(ctx, ref, req.GetSite(), actor)
+		})
+	if noRoot := s.Parts.Overview.WhyNoRoot(); noRoot != "" && forward.WithoutRoot(err) && !peers.Forwarded(ctx) {
+		return s.Parts.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
+	}
+	return resp, err
+}
+
+// WhyWithoutRoot answers with what this agent knows itself, while its group has no root.
+func (p *Parts) WhyWithoutRoot(
+	ctx context.Context, ref catalog.Ref, site, noRoot string,
+) (*adminv1.WhyResponse, error) {
+	raw, rec := p.Desired.Record(ref)
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
+		Hops: []*adminv1.WhyHop{p.Why.LocalHop(ctx, ref)}}
+	fix := "start the members of " + p.Config.Group + " that are down"
+	if site == p.Config.Site {
+		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
+		p.Why.Judge(resp, raw, rec)
+		if !p.Node.Replayed() {
+			starting := causes.New(causes.CauseNoRoot,
+				"the agent has just started, and a root must confirm its log first", fix)
+			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
+			resp.State, resp.Cause, resp.Mend = string(states.Unknown), causes.CauseNoRoot, fix
+			resp.Answer = fmt.Sprintf("it is not known whether %s should be at %s: %s.", ref, site,
+				starting.GetSummary())
+		}
+		return resp, nil
+	}
+	view := p.Node.Health(ref)
+	sh := overview.FindSite(view, site)
+	switch {
+	case sh == nil:
+		return nil, p.Overview.UnknownSite(view, site, "why "+ref.String())
+	case raw == nil: // it may be in the catalog all the same
+		return nil, status.Error(codes.Unavailable, status.Convert(p.Overview.UnknownRef(view, ref)).Message())
+	}
+	unknown := causes.New(causes.CauseNoRoot, "only the root of "+p.Config.Group+" would know", fix)
+	for _, g := range p.Why.Route(view, sh.GetGroup())[1:] {
+		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
+	}
+	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
+		Trouble: unknown})
+	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
+	resp.Cause, resp.Mend = causes.CauseNoRoot, fix
+	return resp, nil
+}
+
+// why is the answer of the root. It begins with its own group.
+func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
+	p := s.Parts
+	raw, _ := p.Node.Catalog().Get(ref)
+	view := p.Node.Health(ref)
+	sh := overview.FindSite(view, site)
+	if sh == nil {
+		if err := p.Overview.Swapped(view, ref, site); err != nil {
+			return nil, err
+		}
+		return nil, p.Overview.UnknownSite(view, site, "why "+ref.String())
+	}
+	push := "" // that is not published yet
+	if !s.Tunnel {
+		var err error
+		if raw, push, err = p.Overview.FindNewest(ctx, ref); err != nil {
+			return nil, err
+		}
+		view = p.Node.Health(ref)
+	}
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
+	route := p.Why.Route(view, sh.GetGroup())
+	resp.Hops, resp.Notes = s.hops(ctx, view, route, sh, ref, raw, actor)
+	p.addTransfer(resp.Hops)
+	if s.Tunnel {
+		return resp, nil // the group above makes the answer
+	}
+	if !p.Config.Headquarters() {
+		resp.Notes = append(resp.Notes, p.noteAbove(resp.Hops[0]))
+	}
+	if push != "" {
+		resp.Notes = append(resp.Notes, push)
+	}
+	resp.Notes = slices.Concat(resp.Notes, p.Overview.LostPushes(ref),
+		overview.DescribeUnread(p.Overview.UnreadRegistries()), p.Overview.UnlistedPushes(view))
+	resp.Unpublished = slices.DeleteFunc(p.Overview.UnpublishedPushesOf(view, ref),
+		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
+	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	return resp, nil
+}
+
+// noteAbove describes what an answer that begins below headquarters lacks.
+func (p *Parts) noteAbove(own *adminv1.WhyHop) string {
+	group := p.Config.Group
+	if own.GetDetachedSince() != nil {
+		return fmt.Sprintf("asked at %s, which is attached to no parent since %s: newer revisions above are not "+
+			"known here", group, overview.FormatTime(own.GetDetachedSince()))
+	}
+	if cut := p.Overview.CutOff(); cut != nil {
+		return fmt.Sprintf("asked at %s; %s %s", group, cut.GetGroup(), overview.DescribeCutOff(cut))
+	}
+	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", group, grouppath.Parent(group))
+}
+
+// hops returns the hops from this group down to the site.
+func (s *Server) hops(
+	ctx context.Context, view tree.HealthView, route []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+	raw *catalogv1.Record, actor string,
+) (hops []*adminv1.WhyHop, notes []string) {
+	d := s.Parts.Why
+	reported := func(from int) {
+		for _, g := range route[from:] {
+			hops = append(hops, d.ReportedHop(view, g, "", ref, raw))
+		}
+		hops = withSite(hops, d.ReportedHop(view, route[len(route)-1], sh.GetSite(), ref, raw))
+	}
+	if raw != nil && states.Of(s.Parts.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
+		reported(0)
+		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(route, ref)
+		return hops, nil
+	}
+	if len(route) == 1 {
+		hop, err := s.askMember(ctx, sh.GetSite(), ref, actor)
+		if err != nil {
+			reported(0)
+			hops[len(hops)-1].Away = wording.Of(err)
+			return hops, nil
+		}
+		g := route[0]
+		hop.DetachedSince, hop.Parent = g.GetDetachedSince(), g.GetParent()
+		if g.GetDetachedSince() != nil {
+			hop.Link = g.GetReason()
+		}
+		return withSite([]*adminv1.WhyHop{s.ownHop(view, route[0], ref, raw)}, hop), nil
+	}
+	hops = append(hops, s.ownHop(view, route[0], ref, raw))
+	below, err := s.askBelow(ctx, route[1].GetGroup(), ref, sh.GetSite(), actor)
+	if err == nil && len(below.GetHops()) > 0 {
+		return append(hops, s.Parts.fillUnknown(view, route, sh, ref, raw, below.GetHops())...), below.GetNotes()
+	}
+	reported(1)
+	if err != nil && hops[1].GetAway() == "" {
+		hops[1].Away = wording.Of(err)
+	}
+	for _, h := range hops[1:] {
+		h.Live = false
+	}
+	return hops, nil
+}
+
+func (s *Server) ownHop(
+	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, raw *catalogv1.Record,
+) *adminv1.WhyHop {
+	h := s.Parts.Why.ReportedHop(view, own, "", ref, raw)
+	s.Parts.Why.RefreshHop(h, ref)
+	return h
+}
+
+// fillUnknown replaces hops that the group below does not know by what is known here: a root that was elected just now
+// knows less than the one above.
+func (p *Parts) fillUnknown(
+	view tree.HealthView, route []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+	raw *catalogv1.Record, hops []*adminv1.WhyHop,
+) []*adminv1.WhyHop {
+	for i, h := range hops {
+		at := slices.IndexFunc(route, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
+		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || raw == nil {
+			continue
+		}
+		site := ""
+		if i == len(hops)-1 {
+			site = sh.GetSite()
+		}
+		if known := p.Why.ReportedHop(view, route[at], site, ref, raw); states.Of(known) != states.Unknown {
+			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
+			hops[i] = known
+		}
+	}
+	return hops
+}
+
+// withSite adds the hop of the site. If the hop of its group describes the same site, it takes its place.
+func withSite(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
+	if last := len(hops) - 1; hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
+		hops[last] = site
+		return hops
+	}
+	return append(hops, site)
+}
+
+// askMember asks a member of this group about itself.
+func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.WhyHop, error) {
+	if site == s.Parts.Config.Site {
+		return s.Parts.Why.LocalHop(ctx, ref), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, whyTimeout))
+	defer cancel()
+	client, err := s.Parts.Overview.Reach(ctx, site)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := client.Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
+		Here: true})
+	if err != nil {
+		return nil, err
+	}
+	if len(resp.GetHops()) != 1 {
+		return nil, status.Error(codes.Internal, site+" sent no answer of its own")
+	}
+	return resp.GetHops()[0], nil
+}
+
+// askBelow asks the root of the next group on the route, through its tunnel.
+func (s *Server) askBelow(
+	ctx context.Context, group string, ref catalog.Ref, site, actor string,
+) (*adminv1.WhyResponse, error) {
+	t, ok := s.Parts.Node.Toward(group)
+	if !ok {
+		return nil, status.Errorf(codes.Unavailable, "%s is not attached here", group)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, whyTimeout))
+	defer cancel()
+	return adminv1.NewAdminServiceClient(t.Conn).Why(peers.OnBehalf(ctx, actor),
+		&adminv1.WhyRequest{Ref: ref.String(), Site: site})
+}
+
+// timeoutBelow returns how long a question to the next tier may take, so that this one can still answer without it.
+func timeoutBelow(ctx context.Context, most time.Duration) time.Duration {
+	if end, ok := ctx.Deadline(); ok {
+		return max(min(most, time.Until(end)-tierTimeout), tierTimeout/10)
+	}
+	return most
+}
+
+// addTransfer adds to this group's hop the progress of a blob that a group further down waits for. It may pass
+// through here though this site does not need it for the ref.
+func (p *Parts) addTransfer(hops []*adminv1.WhyHop) {
+	wanted := ""
+	for _, h := range hops {
+		if b := h.GetBlob(); b != nil {
+			wanted = b.GetDigest()
+		}
+	}
+	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != p.Config.Site {
+		return
+	}
+	for _, f := range source.Transfers(p.Sites.Fetcher.Active()) {
+		if f.Digest == wanted || hops[0].GetBlob() == nil && f.Request.Delta.Target == wanted {
+			hops[0].Blob = source.BlobProgress(f)
+		}
+	}
+}

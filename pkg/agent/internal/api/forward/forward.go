@@ -1,0 +1,380 @@
+// Package forward brings calls to the root of the group.
+//
+// The root answers most calls: it alone hears from all sites below, and its catalog has everything that was
+// acknowledged. The other members forward such calls to it, in the name of the user who called. At does that for
+// calls with one answer, Stream for a stream of answers, and Watch for a status that can be followed.
+package forward
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// WatchEvery is the shortest time between two answers of a call that follows something.
+	WatchEvery = 250 * time.Millisecond
+	// SitesAgain is the longest time between two answers of a call that follows what sites themselves say.
+	SitesAgain = 5 * time.Second
+	// electedTimeout bounds how long a call waits for a member that was elected, and still applies what was committed.
+	electedTimeout = 5 * time.Second
+	// electionTimeout bounds how long a call waits while a root is elected: after the last one failed, this member still names it for
+	// a moment. Without any root, only changes of the catalog wait; questions are answered with what is known here.
+	electionTimeout = 10 * time.Second
+	// rootTimeout bounds how long a call waits for a root, if it does.
+	rootTimeout = 20 * time.Second
+)
+
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	IsRoot() bool
+	Roster() tree.Roster
+	Removed() bool
+	RemovedReason() string
+	Sync(context.Context) error
+	Watch() (changed <-chan struct{}, stop func())
+	WatchHealth() (changed <-chan struct{}, stop func())
+	WatchRoster() (changed <-chan struct{}, stop func())
+}
+
+// Root finds the root of this agent's group.
+type Root struct {
+	Config *config.Config
+	Node   Node
+	// Dial returns the connection to another member.
+	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	// WhyNoRoot returns why the group has no root; empty: it has one.
+	WhyNoRoot func() string
+}
+
+// Call says what a call needs of the root.
+type Call struct {
+	// current: the root first makes sure that it still leads, and that its catalog has everything that was
+	// acknowledged.
+	current bool
+	// once: a call that another member forwarded is not forwarded again. If the root has changed meanwhile, the caller
+	// gets codes.Unavailable.
+	once bool
+	// wait: while the group has no root, the call waits for one.
+	wait bool
+	// elects: the call waits for an election. It is not repeated once a root has it.
+	elects bool
+	// repeats: the call changes nothing, so it is repeated if the root has changed.
+	repeats bool
+	// again: a status that is followed is also made again after this time, since not all that it shows is reported here.
+	again time.Duration
+}
+
+var (
+	Ask           = Call{once: true}
+	Explain       = Call{once: true, repeats: true}
+	ReadCatalog   = Call{current: true}
+	ChangeCatalog = Call{current: true, once: true, elects: true}
+	ChangeMembers = Call{once: true, wait: true}
+	ReadSites     = Call{current: true, again: SitesAgain}
+)
+
+// rootError means that the root was not found, so that nothing was asked and nothing was done.
+type rootError struct{ error }
+
+func (e rootError) Unwrap() error { return e.error }
+
+// GRPCStatus returns what the caller gets.
+func (e rootError) GRPCStatus() *status.Status {
+	if st, ok := status.FromError(e.error); ok {
+		return st
+	}
+	return status.FromContextError(e.error)
+}
+
+// WithoutRoot reports whether a call failed because the root was not found.
+func WithoutRoot(err error) bool { return errors.As(err, new(rootError)) }
+
+// At answers a call at the root: with here if this member is the root, or else by forwarding it.
+func At[Req, Res any](
+	ctx context.Context, r *Root, actor string, how Call, req *Req,
+	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+	here func(context.Context) (*Res, error),
+) (*Res, error) {
+	if how.wait {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, rootTimeout)
+		defer cancel()
+	}
+	for begin := time.Now(); ; {
+		var res *Res
+		root, err := r.Find(ctx, how)
+		switch {
+		case err != nil:
+		case root != nil:
+			res, err = call(root, peers.OnBehalf(ctx, actor), req)
+		default:
+			res, err = here(ctx)
+		}
+		again := how.wait || time.Since(begin) < electionTimeout && (how.elects && WithoutRoot(err) || how.repeats && root != nil)
+		// The member that forwarded a call looks for the next root itself.
+		if !again || status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) || !wait.Sleep(ctx, WatchEvery) {
+			return res, err
+		}
+	}
+}
+
+// Stream is At for calls with a stream of answers.
+func Stream[Req, Res any](
+	r *Root, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
+	call func(adminv1.AdminServiceClient, context.Context, *Req,
+		...grpc.CallOption) (grpc.ServerStreamingClient[Res], error),
+	here func() error,
+) error {
+	ctx := stream.Context()
+	root, err := r.Find(ctx, how)
+	switch {
+	case err != nil:
+		return err
+	case root != nil:
+		from, err := call(root, peers.OnBehalf(ctx, actor), req)
+		return Relay(from, err, stream.Send)
+	}
+	return here()
+}
+
+// errRootChanged ends the answers of this member, since another one gives them now.
+var errRootChanged = errors.New("the root changed")
+
+// Watch is Stream for a status that show sends: once, or with watch whenever something changes. While the
+// group has no root, this member shows what it knows itself, and why there is no root.
+func Watch[Req, Res any](
+	r *Root, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
+	call func(adminv1.AdminServiceClient, context.Context, *Req,
+		...grpc.CallOption) (grpc.ServerStreamingClient[Res], error),
+	show func(noRoot string) error,
+) error {
+	here := func(alone bool) error {
+		return r.Repeat(stream.Context(), watch, how.again, func() error {
+			noRoot := r.WhyNoRoot()
+			if alone != (noRoot != "") || !alone && !r.Node.IsRoot() {
+				return errRootChanged
+			}
+			err := show(noRoot)
+			if alone && status.Code(err) == codes.NotFound { // it is only not known here
+				return status.Error(codes.Unavailable, status.Convert(err).Message())
+			}
+			return err
+		})
+	}
+	for {
+		err := Stream(r, actor, how, req, stream, call, func() error { return here(false) })
+		if WithoutRoot(err) && r.WhyNoRoot() != "" {
+			err = here(true)
+		}
+		if !errors.Is(err, errRootChanged) {
+			return err
+		}
+	}
+}
+
+// Relay forwards a stream of answers.
+func Relay[T any](from grpc.ServerStreamingClient[T], err error, to func(*T) error) error {
+	if err != nil {
+		return err
+	}
+	for {
+		m, err := from.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := to(m); err != nil {
+			return err
+		}
+	}
+}
+
+// RelayUp forwards a stream of requests, and its answer back.
+func RelayUp[Req, Res any](
+	from grpc.ClientStreamingServer[Req, Res], to grpc.ClientStreamingClient[Req, Res], err error,
+) error {
+	for err == nil {
+		var m *Req
+		if m, err = from.Recv(); err == nil {
+			err = to.Send(m)
+		} else if !errors.Is(err, io.EOF) {
+			return err
+		}
+	}
+	if !errors.Is(err, io.EOF) { // from Recv, it is the end of the requests; from Send, the answer has the error
+		return err
+	}
+	res, err := to.CloseAndRecv()
+	if err != nil {
+		return err
+	}
+	return from.SendAndClose(res)
+}
+
+// Find returns a client of the root, or nil if this member is the root. All errors are a rootError.
+func (r *Root) Find(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
+	for begin := time.Now(); ; {
+		conn, err := r.dialRoot(ctx)
+		var root adminv1.AdminServiceClient
+		if conn != nil {
+			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !answers(ctx, conn) && wait.Sleep(ctx, WatchEvery) {
+				continue
+			}
+			root = adminv1.NewAdminServiceClient(conn)
+		}
+		switch {
+		case err != nil:
+			return nil, rootError{err}
+		case root != nil && how.once && peers.Forwarded(ctx):
+			return nil, rootError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
+				r.Config.Group)}
+		case root != nil || !how.current:
+			return root, nil
+		}
+		if err := r.Sync(ctx); err != nil {
+			return nil, rootError{err}
+		}
+		if r.Node.IsRoot() {
+			return nil, nil
+		}
+	}
+}
+
+// answers reports whether a connection can be used, or is being made for a few seconds.
+func answers(ctx context.Context, conn grpc.ClientConnInterface) bool {
+	c, ok := conn.(*grpc.ClientConn)
+	if !ok {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	defer cancel()
+	for {
+		switch state := c.GetState(); state {
+		case connectivity.Ready:
+			return true
+		case connectivity.TransientFailure, connectivity.Shutdown:
+			return false
+		default:
+			c.Connect()
+			if !c.WaitForStateChange(ctx, state) {
+				return false
+			}
+		}
+	}
+}
+
+// dialRoot returns a connection to the member that is the root now, or nil if it is this one.
+func (r *Root) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
+	roster, err := r.electedRoster(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case roster.IsRoot:
+		return nil, nil
+	case r.Node.Removed():
+		return nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+	case roster.RootAddr == "":
+		return nil, r.noRoot()
+	}
+	conn, err := r.Dial(ctx, roster.RootAddr)
+	if err != nil {
+		return nil, status.Error(codes.Unavailable, wording.Error(err))
+	}
+	return conn, nil
+}
+
+func (r *Root) noRoot() error {
+	return status.Errorf(codes.Unavailable,
+		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
+}
+
+// electedRoster returns the roster. If this member was elected and does not act as the root yet, it waits for that:
+// otherwise it would forward calls to itself.
+func (r *Root) electedRoster(ctx context.Context) (tree.Roster, error) {
+	changed, stop := r.Node.WatchRoster()
+	defer stop()
+	t := time.NewTimer(electedTimeout)
+	defer t.Stop()
+	for {
+		roster := r.Node.Roster()
+		if roster.IsRoot || roster.Root != r.Config.Site {
+			return roster, nil
+		}
+		select {
+		case <-ctx.Done():
+			return roster, ctx.Err()
+		case <-t.C:
+			return roster, status.Errorf(codes.Unavailable, "%s was elected root of group %s, but is not ready yet",
+				r.Config.Site, r.Config.Group)
+		case <-changed:
+		}
+	}
+}
+
+// Sync waits until the catalog here has everything that was acknowledged before the call.
+func (r *Root) Sync(ctx context.Context) error {
+	sctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	defer cancel()
+	err := r.Node.Sync(sctx)
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case r.Node.Removed():
+		return status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+	case errors.Is(err, tree.ErrNoRoot):
+		return r.noRoot()
+	}
+	return status.Errorf(codes.Unavailable, "the current catalog of group %s is not known here: %s",
+		r.Config.Group, wording.Error(err))
+}
+
+// Repeat calls show once, or with watch whenever something has changed, and also after the time again if that is not 0.
+func (r *Root) Repeat(ctx context.Context, watch bool, again time.Duration, show func() error) error {
+	var tick <-chan time.Time
+	if watch && again > 0 {
+		t := time.NewTicker(again)
+		defer t.Stop()
+		tick = t.C
+	}
+	health, stopHealth := r.Node.WatchHealth()
+	defer stopHealth()
+	changed, stopChanged := r.Node.Watch()
+	defer stopChanged()
+	roster, stopRoster := r.Node.WatchRoster()
+	defer stopRoster()
+	for {
+		if err := show(); err != nil || !watch {
+			return err
+		}
+		if !wait.Sleep(ctx, WatchEvery) {
+			return ctx.Err()
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-health:
+		case <-changed:
+		case <-roster:
+		case <-tick:
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package issuer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// ask sends a request to another agent.
+type ask[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Res, error)
+
+// answer answers a request here if this agent has the authority. Otherwise it asks the other members of
+// headquarters or, below it, the group above.
+func answer[Res any](
+	ctx context.Context, i *Issuer, hops *uint32, forward ask[Res], here func(context.Context, *identity.Authority) (*Res, error),
+) (*Res, error) {
+	if i.Identity == nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so it needs no certificates", i.Config.Site)
+	}
+	if *hops++; *hops > maxHops {
+		return nil, status.Error(codes.FailedPrecondition, "the request goes round in circles; check fabric.parents")
+	}
+	var errs []error
+	if i.Config.Headquarters() {
+		a, err := i.Authority(ctx)
+		if err == nil {
+			return here(ctx, a)
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", i.Config.Site, err))
+		if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
+			return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
+		}
+	}
+	return elsewhere(ctx, i, forward, errs)
+}
+
+// elsewhere asks the other members of headquarters or, below it, the group above. errs has why nobody answers here.
+func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs []error) (*Res, error) {
+	for _, addr := range i.next() {
+		res, err := askAt(ctx, i, addr, forward)
+		if err == nil {
+			return res, nil
+		}
+		if !join.Transient(err) {
+			return nil, status.Error(status.Code(err), wording.Of(err))
+		}
+		errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return nil, status.Error(codes.Unavailable, "no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
+}
+
+// next returns the fabric addresses of the agents that are asked from here.
+func (i *Issuer) next() (out []string) {
+	if !i.Config.Headquarters() {
+		return slices.Concat(i.Config.Fabric.Parents, i.Config.Fabric.FallbackParents)
+	}
+	for _, m := range i.Node.Catalog().Members() {
+		if m.GetSite() != i.Config.Site && m.GetFabricAddress() != "" {
+			out = append(out, m.GetFabricAddress())
+		}
+	}
+	if len(out) > 0 && i.Node.Roster().Root != "" {
+		return out
+	}
+	// Until there is a root, the catalog may be empty or have old addresses. The raft group is known, or for a site that
+	// has not become a member yet, who can add it. The members mostly have the same port.
+	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
+	add := func(site, raftAddr string) {
+		host, _, err := net.SplitHostPort(raftAddr)
+		if addr := net.JoinHostPort(host, port); err == nil && site != i.Config.Site && !slices.Contains(out, addr) {
+			out = append(out, addr)
+		}
+	}
+	for _, site := range slices.Sorted(maps.Keys(i.Config.Raft.Members)) {
+		add(site, i.Config.Raft.Members[site])
+	}
+	for _, s := range i.Node.Servers() {
+		add(s.Site, s.Addr)
+	}
+	return out
+}
+
+// askAt asks one agent: as this site, or without a certificate if that does not work because this site's own has
+// ended or is not accepted.
+func askAt[Res any](ctx context.Context, i *Issuer, addr string, call ask[Res]) (*Res, error) {
+	if time.Now().Before(i.Identity.NotAfter()) {
+		conn, err := i.Peers.Conn(ctx, addr)
+		if err != nil {
+			return nil, status.Error(codes.Unavailable, wording.Error(err))
+		}
+		cctx, cancel := context.WithTimeout(ctx, join.AskTimeout)
+		defer cancel()
+		res, err := call(cctx, joinv1.NewJoinServiceClient(conn))
+		var failed *callerr.Error
+		if !errors.As(err, &failed) || failed.Answered() || ctx.Err() != nil {
+			return res, err
+		}
+	}
+	return join.Ask(ctx, i.Peers.Dial, addr, i.Identity.OpenClientTLS(join.Protocol, join.Related(i.Config.Group)), call)
+}

@@ -1,0 +1,96 @@
+package issuer
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// userLifetime is how long the certificate of a user is valid if nothing else is asked for.
+const userLifetime = 90 * 24 * time.Hour
+
+// NewToken returns the part of a token that says whom it admits, or an error if the request must be refused.
+func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinToken, err error) {
+	if user := (identity.ID{User: req.GetUser()}); user.IsUser() {
+		lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
+		switch {
+		case user.Validate() != nil:
+			return nil, status.Errorf(codes.InvalidArgument, "%.80q is not a valid user name; use at most 63 letters, "+
+				"digits, '.', '_' and '-'", user.User)
+		case req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0 || lifetime < 0:
+			return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
+		}
+		return &catalogv1.JoinToken{Group: i.Config.Group, Site: user.String(), User: user.User,
+			CertificateLifetime: durationpb.New(lifetime)}, nil
+	}
+	t = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
+	if t.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return t, cmp.Or(i.mayJoin(t.GetGroup(), t.GetSite()), i.checkHosts(t))
+}
+
+// checkHosts returns an error if another site has one of a token's hosts, or has a token for it. The catalog also has
+// the sites that are offline.
+func (i *Issuer) checkHosts(t *catalogv1.JoinToken) (err error) {
+	check := func(site, host, fix string) {
+		if err == nil && site != t.GetSite() && slices.Contains(t.GetRegistryHosts(), host) {
+			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s", host, site, fix)
+		}
+	}
+	checkURLs := func(site string, urls []string) {
+		for _, url := range urls {
+			check(site, hosts.OfURL(url), "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
+		}
+	}
+	snap := i.Node.Catalog()
+	for _, m := range snap.Members() {
+		checkURLs(m.GetSite(), m.GetRegistryUrls())
+		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
+			checkURLs(m.GetSite(), []string{address})
+		}
+	}
+	for g := range snap.Groups() {
+		for _, s := range g.GetSites() {
+			checkURLs(s.GetSite(), s.GetRegistryUrls())
+		}
+	}
+	for _, other := range snap.Tokens() {
+		for _, host := range other.GetRegistryHosts() {
+			if other.GetEndsAt().AsTime().After(time.Now()) {
+				check(other.GetSite(), host, "delete that site's token with 'fanoutctl token delete "+join.TokenID(other.GetKey())+"'")
+			}
+		}
+	}
+	return err
+}
+
+// mayJoin returns an error if a site can't be in a group.
+func (i *Issuer) mayJoin(group, site string) error {
+	if !config.ValidSite(site) {
+		return status.Errorf(codes.InvalidArgument, "%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", site)
+	}
+	if !grouppath.Valid(group) || !grouppath.Within(group, i.Config.Group) {
+		return status.Errorf(codes.InvalidArgument, "%q is not a valid group; write a path that begins with %s, such as %[2]s/guangdong",
+			group, i.Config.Group)
+	}
+	for _, h := range i.Node.Health().Sites {
+		if h.GetSite() == site && h.GetGroup() != group {
+			return status.Errorf(codes.FailedPrecondition, "site %s already exists in group %s, and names are unique", site, h.GetGroup())
+		}
+	}
+	return nil
+}

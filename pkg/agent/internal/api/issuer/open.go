@@ -1,0 +1,116 @@
+package issuer
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/alpn"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// Limits for clients without a certificate: anybody who reaches the fabric address.
+const (
+	maxOpenConns   = 64
+	maxOpenRequest = 128 << 10
+	// openConnAge is how long a connection may last. A request takes less.
+	openConnAge = time.Minute
+	// Each host may ask this often. A site asks once in days.
+	openRate  = rate.Limit(1)
+	openBurst = 30
+	maxHosts  = 4096
+)
+
+// Open serves the clients that offer join.Protocol and show no certificate.
+type Open struct {
+	*alpn.Port
+	server *grpc.Server
+	places chan struct{} // one for each open connection
+	hosts  *lru.Cache[string, *rate.Limiter]
+	mu     sync.Mutex // for hosts: a host has one limiter
+}
+
+// NewOpen returns a server for the join service alone.
+func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshake time.Duration) *Open {
+	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), places: make(chan struct{}, maxOpenConns)}
+	o.hosts, _ = lru.New[string, *rate.Limiter](maxHosts) // fails only for a size below 1
+	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequest), grpc.MaxConcurrentStreams(2),
+		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshake),
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: handshake, MaxConnectionAge: openConnAge,
+			MaxConnectionAgeGrace: time.Second}),
+		grpc.UnaryInterceptor(o.limit))
+	joinv1.RegisterJoinServiceServer(o.server, service)
+	return o
+}
+
+// limit bounds the requests of each host, and the time of each.
+func (o *Open) limit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	host := ""
+	if p, ok := peer.FromContext(ctx); ok {
+		host, _, _ = net.SplitHostPort(p.Addr.String())
+	}
+	o.mu.Lock()
+	l, known := o.hosts.Get(host)
+	if !known {
+		l = rate.NewLimiter(openRate, openBurst)
+		o.hosts.Add(host, l)
+	}
+	o.mu.Unlock()
+	if !l.Allow() {
+		return nil, status.Error(codes.ResourceExhausted, "too many requests from this address; try again in a minute")
+	}
+	ctx, cancel := context.WithTimeout(ctx, openConnAge)
+	defer cancel()
+	return handler(ctx, req)
+}
+
+// Run serves until ctx ends.
+func (o *Open) Run(ctx context.Context) error {
+	stop := context.AfterFunc(ctx, o.server.Stop)
+	defer stop()
+	defer o.Close()
+	return o.server.Serve(o)
+}
+
+// Accept implements net.Listener. It closes connections if there are too many.
+func (o *Open) Accept() (net.Conn, error) {
+	for {
+		conn, err := o.Port.Accept()
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case o.places <- struct{}{}:
+			return &placed{Conn: conn, leave: sync.OnceFunc(func() { <-o.places })}, nil
+		default:
+			if c, ok := conn.(*alpn.Conn); ok {
+				conn = c.NetConn() // without waiting for the client
+			}
+			_ = conn.Close()
+		}
+	}
+}
+
+// placed is a connection that frees its place when it is closed.
+type placed struct {
+	net.Conn
+	leave func()
+}
+
+// Close implements net.Conn.
+func (c *placed) Close() error {
+	c.leave()
+	return c.Conn.Close()
+}

@@ -1,0 +1,101 @@
+package budgets
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// maxListed bounds the names in a warning.
+	maxListed = 5
+	reorder   = "put the more specific budget first, and apply all of them with --prune"
+)
+
+// check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
+func check(all, given []*catalogv1.Budget, headquarters string) error {
+	for i, b := range all {
+		if !slices.Contains(given, b) {
+			continue
+		}
+		if _, err := time.LoadLocation(b.GetTimezone()); err != nil || b.GetTimezone() == "Local" {
+			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", b.GetName(),
+				b.GetTimezone())
+		}
+		for _, p := range b.GetGroups() {
+			if err := pattern.Groups(headquarters).Check(p); err != nil {
+				return fmt.Errorf("budget %s: %w", b.GetName(), err)
+			}
+		}
+		if first := slices.IndexFunc(all[:i], func(earlier *catalogv1.Budget) bool { return hides(earlier, b) }); first >= 0 {
+			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
+				b.GetName(), all[first].GetName(), reorder)
+		}
+	}
+	return nil
+}
+
+// hides reports whether a budget selects every group that a later one can select.
+func hides(earlier, later *catalogv1.Budget) bool {
+	if !budget.Selects(&catalogv1.Budget{MatchLabels: earlier.GetMatchLabels()}, "", later.GetMatchLabels()) {
+		return false
+	}
+	patterns := func(b *catalogv1.Budget) []string {
+		if len(b.GetGroups()) == 0 {
+			return []string{"**"}
+		}
+		return b.GetGroups()
+	}
+	var list pattern.List
+	for _, p := range patterns(earlier) {
+		list.Add(p, 0)
+	}
+	return !slices.ContainsFunc(patterns(later), func(p string) bool { return len(list.Hiders(p)) == 0 })
+}
+
+// warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
+// not keep theirs.
+func (c *Commands) warnings(all []*catalogv1.Budget) []string {
+	snap := c.Node.Catalog()
+	out := faults.FabricOf(snap, c.Config.Group).Budgets(all)
+	applies, limited := map[string]bool{}, map[string]bool{} // by budget, and by group
+	for group, labels := range labelsOf(snap, c.Config.Group) {
+		first := budget.For(all, group, labels)
+		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
+		applies[first.GetName()] = applies[first.GetName()] || limited[group]
+	}
+	for _, b := range all {
+		if !applies[b.GetName()] {
+			out = append(out, fmt.Sprintf("budget %s limits no link now; check its groups and labels with 'fanoutctl tree "+
+				"-o json', and put more specific budgets first. Headquarters has only links to its children", b.GetName()))
+		}
+	}
+	var others []string
+	for _, h := range c.Node.Health().Sites {
+		if limited[h.GetGroup()] && h.GetVersion() != "" && h.GetVersion() != c.Version {
+			others = append(others, h.GetSite()+" ("+h.GetVersion()+")")
+		}
+	}
+	if len(others) > 0 {
+		out = append(out, "an agent from before budgets ignores them, and these sites run another version than "+
+			"headquarters: "+phrase.List(others, maxListed))
+	}
+	return out
+}
+
+// labelsOf returns the labels of a group and of those below it, by path.
+func labelsOf(snap *catalog.Snapshot, own string) map[string]map[string]string {
+	labels := map[string]map[string]string{own: snap.Settings().GetLabels()}
+	for g := range snap.Groups() {
+		labels[g.GetPath()] = g.GetLabels()
+	}
+	return labels
+}

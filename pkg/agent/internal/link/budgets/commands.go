@@ -1,0 +1,114 @@
+package budgets
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/rules/named"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Commands changes budgets and overrides for users. Its errors are gRPC statuses, or those of the catalog.
+type Commands struct {
+	Version string // of the software
+	Config  *config.Config
+	Node    *member.Member
+	Events  *telemetry.Events
+	Logger  *slog.Logger
+
+	setting wait.Lock // two changes at the same time must both count
+}
+
+// Set changes the budgets at the root of headquarters.
+func (c *Commands) Set(
+	ctx context.Context, req *adminv1.SetBudgetsRequest, actor string,
+) (*adminv1.SetBudgetsResponse, error) {
+	if err := c.setting.Lock(ctx); err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
+	defer c.setting.Unlock()
+	c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) // else the change is refused with the reason
+	all, err := merge(c.Node.Catalog().Budgets(), req)
+	if err != nil {
+		return nil, err
+	}
+	if err := check(all, req.GetBudgets(), c.Config.Group); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	unchanged, err := c.Node.ChangeOrReason(ctx, actor,
+		&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: &catalogv1.SetBudgets{Budgets: all}}})
+	if err != nil {
+		return nil, err
+	}
+	if unchanged == "" {
+		c.Events.Normal("BudgetsSet", "", phrase.Count(len(all), "budget")+", by "+actor)
+	}
+	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all)}, nil
+}
+
+// merge returns the budgets after a request.
+func merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
+	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
+		return req.GetBudgets(), nil
+	}
+	all, unknown, ok := named.Apply(held, req.GetBudgets(), req.GetRemove())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl budget list' lists them", unknown)
+	}
+	return all, nil
+}
+
+// Override sets the override of this site's group, or ends it if o is nil.
+func (c *Commands) Override(
+	ctx context.Context, o *catalogv1.RateOverride, actor string,
+) (*adminv1.OverrideRateResponse, error) {
+	group := c.Config.Group
+	if c.Config.Headquarters() {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s has no link to a parent; name a group below it", group)
+	}
+	if !c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) { // an older root would not know the change
+		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
+	}
+	if o = proto.CloneOf(o); o != nil {
+		o.By = actor
+	}
+	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{
+		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: o}}})
+	switch {
+	case err != nil:
+		return nil, err
+	case o != nil:
+		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(o.GetRate()), "until",
+			o.GetUntil().AsTime(), "reason", o.GetReason())
+		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(o))
+	case unchanged == "":
+		c.Logger.Info("the override of the budget was ended", "actor", actor)
+		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
+	}
+	return &adminv1.OverrideRateResponse{Group: group, Override: o}, nil
+}
+
+// DescribeOverride returns the rate of an override, its end, who set it and why.
+func DescribeOverride(o *catalogv1.RateOverride) string {
+	text := fmt.Sprintf("its rate is %s until %s, set by %s", budget.FormatRate(o.GetRate()),
+		o.GetUntil().AsTime().UTC().Format(time.RFC3339), o.GetBy())
+	if o.GetReason() != "" {
+		text += " (" + o.GetReason() + ")"
+	}
+	return text
+}

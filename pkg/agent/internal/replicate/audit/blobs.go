@@ -1,0 +1,143 @@
+package audit
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// hashBuffer is the size of the buffer for each blob that is being hashed.
+	hashBuffer = 256 << 10
+	// maxSound bounds the digests that a checker remembers as correct. Beyond it, a blob in several
+	// repositories is read once for each.
+	maxSound = 1 << 20
+)
+
+// checkBlob checks a blob in the repository. It is safe for concurrent use.
+func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*local.Fault, error) {
+	digest := b.GetDigest()
+	t, known := c.known(digest)
+	if known {
+		return t, nil
+	}
+	c.counts.blobs.Add(1)
+	size, err := c.site.Registry.StatBlob(ctx, c.repo, digest)
+	t = c.site.faultOf(err, local.KindMissingBlob)
+	if t == nil && size != b.GetSize() {
+		t = &local.Fault{
+			Kind:   local.KindWrongBytes,
+			Reason: fmt.Sprintf("it has %d bytes in the registry, not %d", size, b.GetSize()),
+		}
+	}
+	if t == nil && c.deep {
+		t = c.hash(ctx, digest)
+	}
+	return c.keep(ctx, digest, t)
+}
+
+// known returns the result of an earlier check of a blob.
+func (c *checker) known(digest string) (t *local.Fault, known bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	t, known = c.blobs[digest]
+	return t, known
+}
+
+// keep stores the result of a check and returns it. If ctx has ended, the check may have failed because of that.
+func (c *checker) keep(ctx context.Context, digest string, t *local.Fault) (*local.Fault, error) {
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.blobs[digest] = t
+	return t, nil
+}
+
+// hash checks the bytes of a blob. It reads them once for all repositories, because a registry stores them
+// once.
+func (c *checker) hash(ctx context.Context, digest string) *local.Fault {
+	sum := sha256.Sum256([]byte(digest))
+	c.mu.Lock()
+	sound, wrong := c.sound[sum], c.wrong[digest]
+	c.mu.Unlock()
+	if sound || wrong != nil {
+		return wrong
+	}
+	got, err := c.read(ctx, digest)
+	t := c.site.faultOf(err, local.KindMissingBlob)
+	if err == nil && got != digest {
+		t = &local.Fault{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if t != nil {
+		c.wrong[digest] = t
+	} else if len(c.sound) < maxSound {
+		c.sound[sum] = true
+	}
+	return t
+}
+
+// read returns the digest of a blob's bytes, by the same algorithm as the expected digest.
+func (c *checker) read(ctx context.Context, digest string) (got string, err error) {
+	r, err := c.site.Registry.OpenBlob(ctx, c.repo, digest, 0, -1)
+	if err != nil {
+		return "", err
+	}
+	defer r.Close()
+	h, buf := digests.New(digest), make([]byte, hashBuffer)
+	for {
+		n, err := r.Read(buf)
+		h.Write(buf[:n])
+		c.counts.bytes.Add(int64(n))
+		if n > 0 {
+			if werr := c.pace.WaitN(ctx, n); werr != nil {
+				return "", werr
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return digests.Sum(h), nil
+		}
+		if err != nil {
+			return "", fmt.Errorf("reading %s: %w", digest, err)
+		}
+	}
+}
+
+// checkForeign checks a foreign layer. It is missing only if the repository had it, or a source has it now.
+func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *catalogv1.Descriptor) (*local.Fault, error) {
+	digest := f.GetDigest()
+	t, known := c.known(digest)
+	if known {
+		return t, nil
+	}
+	size, err := c.site.Registry.StatBlob(ctx, c.repo, digest)
+	if err == nil && size == f.GetSize() {
+		return c.checkBlob(ctx, f)
+	}
+	if err != nil && !errors.Is(err, registry.ErrNotFound) {
+		t = c.site.unreadable(err)
+	} else if err != nil {
+		had, _ := c.site.Store.HasBlob(c.repo, digest)
+		if had {
+			t = c.site.faultOf(err, local.KindMissingBlob)
+		} else if has, serr := c.site.Sites.FindForeign(ctx, p, digest); serr == nil && has {
+			t = &local.Fault{
+				Kind:   local.KindMissingBlob,
+				Reason: "the registry lacks this foreign layer, and headquarters has it now",
+			}
+		}
+	}
+	return c.keep(ctx, digest, t)
+}

@@ -1,0 +1,400 @@
+package audit
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// checker checks what this site's registry has, and trusts neither the store nor the cache of manifests. It
+// asks for nothing twice, so it is for one pass. Use it from one goroutine.
+type checker struct {
+	site *Auditor
+	deep bool
+	pace *rate.Limiter // of bytes that are read
+
+	// What is known of the current repository, by digest.
+	repo      string
+	manifests map[string]*local.Fault
+	blobs     map[string]*local.Fault
+	listing   map[string]map[string]bool // by subject
+	tags      map[string]bool            // nil: not listed yet
+
+	mu    sync.Mutex
+	sound map[[sha256.Size]byte]bool // SHA-256 of the digests whose bytes are correct
+	wrong map[string]*local.Fault    // digests whose bytes are wrong or can't be read
+
+	counts counts
+}
+
+// counts has how much was checked, and how many bytes were read.
+type counts struct{ refs, manifests, blobs, bytes atomic.Int64 }
+
+// again takes over the counts of a first pass, after a second pass checked some of the same refs again. Only
+// the bytes of both passes are added up.
+func (l *counts) again(first *counts) {
+	l.refs.Store(first.refs.Load())
+	l.manifests.Store(first.manifests.Load())
+	l.blobs.Store(first.blobs.Load())
+	l.bytes.Add(first.bytes.Load())
+}
+
+func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
+	return &checker{
+		site: x, deep: deep, pace: pace,
+		sound: map[[sha256.Size]byte]bool{}, wrong: map[string]*local.Fault{},
+	}
+}
+
+// enter prepares the checker for a repository, and forgets the previous one. Refs come in the order of
+// repositories.
+func (c *checker) enter(repo string) {
+	if repo != c.repo || c.manifests == nil {
+		c.repo = repo
+		c.manifests, c.blobs = map[string]*local.Fault{}, map[string]*local.Fault{}
+		c.listing, c.tags = map[string]map[string]bool{}, nil
+	}
+}
+
+// refResult is the result of checking one ref.
+type refResult struct {
+	shown     string   // the digest that the tag shows
+	referrers []string // those of the record that the registry lists
+	diffs     []local.Defect
+	held      bool // the tag shows something else, which is intended for now
+}
+
+// defects collects what is wrong with a ref, each defect once: several manifests may share a blob.
+type defects struct {
+	ref  catalog.Ref
+	note string // added to each reason
+	list []local.Defect
+	seen map[string]bool
+}
+
+func (l *defects) add(manifest bool, digest string, f *local.Fault) {
+	if l.seen[f.Kind+digest] {
+		return
+	}
+	if l.seen == nil {
+		l.seen = map[string]bool{}
+	}
+	l.seen[f.Kind+digest] = true
+	l.list = append(l.list, defectOf(l.ref, manifest, digest, f, l.note))
+}
+
+// defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
+func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Fault, note string) local.Defect {
+	return local.Defect{
+		Ref: ref, Kind: f.Kind, Digest: digest, Reason: f.Reason + note, Err: f.Err, Manifest: manifest, Forbidden: f.Forbidden,
+	}
+}
+
+// check checks the tag of a live record and, unless tagsOnly is set, everything under it. It returns an error
+// only if ctx ended.
+func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
+	ref, want := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	c.enter(ref.Repository)
+	c.counts.refs.Add(1)
+	l := &defects{ref: ref}
+	defer func() { f.diffs = l.list }()
+	addAttached := func(manifest bool, digest string, f *local.Fault) { // no client runs it, so a rule may refuse it
+		if !f.Forbidden {
+			l.add(manifest, digest, f)
+		}
+	}
+	add := l.add
+	if !c.site.Registry.RulesCount(ref) {
+		add = addAttached
+	}
+	d, refusal, err := c.site.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
+	if d == nil && err == nil {
+		err = refusal
+	}
+	switch {
+	case ctx.Err() != nil:
+		return f, ctx.Err()
+	case errors.Is(err, registry.ErrNotFound):
+		if c.hasTag(ctx, ref) {
+			l.add(true, want, &local.Fault{
+				Kind: local.KindMissingManifest, Reason: "the tag exists, but its manifest is missing", Err: wording.Error(err),
+			})
+		} else {
+			l.add(true, want, &local.Fault{
+				Kind: local.KindMissingTag, Reason: "the registry has no such tag", Err: wording.Error(err),
+			})
+		}
+		return f, ctx.Err()
+	case err != nil:
+		add(true, want, c.site.unreadable(err))
+		return f, nil
+	}
+	if f.shown = d.GetDigest(); f.shown != want {
+		l.list = append(l.list, local.Defect{
+			Ref: ref, Kind: local.KindOtherDigest, Digest: want, Shown: f.shown,
+			Reason: "the tag shows another digest", Manifest: true,
+		})
+		return f, nil
+	}
+	if refusal == nil && !tagsOnly {
+		refusal = c.site.Registry.CheckPlatforms(ctx, ref, want)
+	}
+	if errors.Is(refusal, registry.ErrPullRule) {
+		add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
+	}
+	if !tagsOnly {
+		if err := c.checkRoot(ctx, rec, rec.GetTarget(), add); err != nil {
+			return f, err
+		}
+	}
+	for _, r := range rec.GetReferrers() {
+		if !tagsOnly {
+			if err := c.checkRoot(ctx, rec, r, addAttached); err != nil {
+				return f, err
+			}
+		}
+		why, err := c.checkListed(ctx, rec, r)
+		if err != nil {
+			return f, err
+		}
+		if why == nil {
+			f.referrers = append(f.referrers, r.GetDigest())
+			continue
+		}
+		l.add(true, r.GetDigest(), why)
+	}
+	return f, nil
+}
+
+// checkAhead checks the content of a record that its tag does not show here yet.
+func (c *checker) checkAhead(ctx context.Context, raw, rec *catalogv1.Record) ([]local.Defect, error) {
+	l := &defects{ref: catalog.RefOf(raw), note: "; it should be here ahead of a release"}
+	for _, t := range catalog.Content(raw) {
+		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(raw) {
+			continue
+		}
+		c.enter(c.site.Registry.PlaceOf(raw.GetRepository(), t.Descriptor.GetDigest()))
+		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
+			if err := c.checkRoot(ctx, raw, root, l.add); err != nil {
+				return l.list, err
+			}
+		}
+	}
+	return l.list, nil
+}
+
+// CheckContent asks the registry for everything under a digest, whatever the store remembers. It is for
+// content that a user publishes and that was not pushed just now.
+func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
+	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
+	c.enter(ref.Repository)
+	var lacks *local.Fault
+	rec := &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target}
+	err := c.checkRoot(ctx, rec, target, func(_ bool, _ string, t *local.Fault) {
+		if lacks == nil {
+			lacks = t
+		}
+	})
+	if err == nil && lacks != nil {
+		err = errors.New(lacks.Reason)
+	}
+	return err
+}
+
+// hasTag reports whether the registry lists a tag that it can't resolve.
+func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
+	if c.tags == nil {
+		tags := map[string]bool{}
+		for tag, err := range c.site.Registry.Tags(ctx, ref.Repository) {
+			if err != nil {
+				break
+			}
+			tags[tag] = true
+		}
+		c.tags = tags
+	}
+	return c.tags[ref.Tag]
+}
+
+// checkRoot checks everything under one root of a record, and calls add for each defect.
+func (c *checker) checkRoot(
+	ctx context.Context, rec *catalogv1.Record, root *catalogv1.Descriptor,
+	add func(manifest bool, digest string, f *local.Fault),
+) error {
+	var blobs, foreign []*catalogv1.Descriptor
+	listed := map[string]bool{}
+	named := false // what stops the walk
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		t, err := c.checkManifest(ctx, digest)
+		if err != nil {
+			return registry.Manifest{}, err
+		}
+		if t != nil {
+			add(true, digest, t)
+		}
+		m, err := c.content(ctx, rec, root, digest)
+		if named = err != nil; named && t == nil {
+			add(true, digest, c.site.unreadable(err))
+		}
+		return m, err
+	}
+	err := c.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+		for _, b := range p.Blobs {
+			if !listed[b.GetDigest()] {
+				listed[b.GetDigest()] = true
+				blobs = append(blobs, b)
+			}
+		}
+		foreign = append(foreign, p.Foreign...)
+		return nil
+	})
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if err != nil && !named {
+		add(true, root.GetDigest(), c.site.unreadable(err))
+	}
+	foreign = slices.DeleteFunc(foreign, func(f *catalogv1.Descriptor) bool { return listed[f.GetDigest()] })
+	needed := len(blobs)
+	blobs = append(blobs, foreign...)
+	faults := make([]*local.Fault, len(blobs))
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(wait.ParallelSteps)
+	for i, b := range blobs {
+		g.Go(func() (err error) {
+			if i < needed {
+				faults[i], err = c.checkBlob(gctx, b)
+			} else {
+				faults[i], err = c.checkForeign(gctx, PurposeOf(rec, root.GetDigest()), b)
+			}
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for i, t := range faults {
+		if t != nil {
+			add(false, blobs[i].GetDigest(), t)
+		}
+	}
+	return nil
+}
+
+// content returns a manifest from this site or another one, so that a missing manifest does not prevent the
+// check of what lies under it.
+func (c *checker) content(
+	ctx context.Context, rec *catalogv1.Record, root *catalogv1.Descriptor, digest string,
+) (registry.Manifest, error) {
+	m, err := c.site.Content.ReadManifest(ctx, rec.GetRepository(), digest)
+	if err != nil {
+		m, err = c.site.Sites.ManifestFromPeers(ctx, PurposeOf(rec, root.GetDigest()), digest)
+	}
+	return registry.Manifest(m), err
+}
+
+// PurposeOf returns the purpose for requesting content under a root of a record from other sites.
+func PurposeOf(rec *catalogv1.Record, root string) *transferv1.Purpose {
+	return &transferv1.Purpose{Repository: rec.GetRepository(), Tag: rec.GetTag(), Revision: rec.GetRevision(), Root: root}
+}
+
+// checkManifest checks a manifest in the repository.
+func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Fault, error) {
+	if t, known := c.manifests[digest]; known {
+		return t, nil
+	}
+	c.counts.manifests.Add(1)
+	var err error
+	if c.deep {
+		var m registry.Manifest
+		if m, err = c.site.Registry.Manifest(ctx, c.repo, digest); err == nil {
+			c.counts.bytes.Add(int64(len(m.Content)))
+			err = c.pace.WaitN(ctx, min(len(m.Content), c.pace.Burst()))
+		}
+	} else {
+		_, err = c.site.Registry.Resolve(ctx, c.repo, digest)
+	}
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	t := c.site.faultOf(err, local.KindMissingManifest)
+	c.manifests[digest] = t
+	return t, nil
+}
+
+// unreadable returns the fault of content that the registry failed to return.
+func (x *Auditor) unreadable(err error) *local.Fault {
+	return &local.Fault{
+		Kind: local.KindUnreadable, Reason: x.Summarize(err), Err: wording.Error(err),
+		Forbidden: errors.Is(err, registry.ErrPullRule),
+	}
+}
+
+// faultOf returns the fault for an error of the registry; nil: there was no error. missing is the kind for
+// "not found".
+func (x *Auditor) faultOf(err error, missing string) *local.Fault {
+	if err == nil {
+		return nil
+	}
+	t := x.unreadable(err)
+	switch {
+	case errors.Is(err, registry.ErrNotFound):
+		t.Kind = missing
+	case errors.Is(err, registry.ErrDigest):
+		t.Kind = local.KindWrongBytes
+	}
+	return t
+}
+
+// checkListed returns why the registry does not list a referrer of a record; nil: it does.
+func (c *checker) checkListed(
+	ctx context.Context, rec *catalogv1.Record, referrer *catalogv1.Descriptor,
+) (*local.Fault, error) {
+	m, err := c.content(ctx, rec, referrer, referrer.GetDigest())
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if err != nil {
+		return &local.Fault{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+	}
+	p, err := registry.ParseManifest(m)
+	if err != nil || p.Subject == nil {
+		return nil, nil // it refers to nothing, so no registry lists it
+	}
+	subject := p.Subject.GetDigest()
+	listed, known := c.listing[subject]
+	if !known {
+		all, err := c.site.Registry.Referrers(ctx, c.repo, subject)
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if err != nil {
+			return &local.Fault{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+		}
+		listed = map[string]bool{}
+		for _, d := range all {
+			listed[d.GetDigest()] = true
+		}
+		c.listing[subject] = listed
+	}
+	if listed[referrer.GetDigest()] {
+		return nil, nil
+	}
+	return &local.Fault{Kind: local.KindMissingReferrer, Reason: "the registry does not list it under " + subject}, nil
+}

@@ -1,0 +1,139 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// heldContent is content under a hold: undoing a deletion, resolving a conflict, or repairing a pin needs
+// it. The content of records with releases is checked with those records instead.
+type heldContent struct {
+	// rec has the ref, the target and its referrers, and the revision for requesting them from other sites.
+	rec *catalogv1.Record
+	// place is the repository that has the hold.
+	place string
+	// why is a sentence that says why it is held.
+	why string
+	// alone is set if other sites may not have it.
+	alone bool
+}
+
+// listHeld returns the held content that this site still needs, in the order of repositories.
+func (x *Auditor) listHeld(snap *catalog.Snapshot) (out []heldContent, _ error) {
+	for repo := range snap.Repositories("**") {
+		held, err := x.heldFor(snap, repo)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, held...)
+	}
+	return out, nil
+}
+
+// heldFor is listHeld for one repository.
+func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldContent, _ error) {
+	known, err := x.Registry.HoldsFor(repo)
+	if err != nil || len(known) == 0 {
+		return nil, err
+	}
+	for rec := range snap.Repository(repo) {
+		holds := known[rec.GetTarget().GetDigest()]
+		if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
+			out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
+		}
+		if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
+			out = append(out, heldContent{rec: x.Desired.Project(rec), why: "it is held so that its pin can be repaired"})
+		}
+		for c := range snap.Conflicts(catalog.RefOf(rec)) {
+			if c.GetSite() == x.Config.Site && known[c.GetTarget().GetDigest()] {
+				out = append(out, heldContent{
+					rec: &catalogv1.Record{Repository: repo, Tag: rec.GetTag(), Target: c.GetTarget(), Revision: rec.GetRevision()},
+					why: "it is held because it lost a conflict that is not resolved yet", alone: true,
+				})
+			}
+		}
+	}
+	for i, h := range out {
+		out[i].place = x.Registry.PlaceOf(repo, h.rec.GetTarget().GetDigest())
+	}
+	return out, nil
+}
+
+// checkHeld checks held content and the tag that holds it. It returns an error only if ctx ended.
+func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
+	c.enter(h.place)
+	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
+	for _, root := range desired.Roots(h.rec) {
+		if err := c.checkRoot(ctx, h.rec, root, l.add); err != nil {
+			return l.list, err
+		}
+	}
+	t, err := c.checkHoldTag(ctx, h.rec.GetRepository(), h.rec.GetTarget().GetDigest())
+	if t != nil {
+		l.add(true, h.rec.GetTarget().GetDigest(), t)
+	}
+	return l.list, err
+}
+
+// checkHoldTag checks the tag that holds a manifest of a repository.
+func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local.Fault, error) {
+	hold := local.HoldRef(c.repo, repo, digest)
+	name := hold.Tag
+	if c.repo != repo {
+		name = hold.String()
+	}
+	d, err := c.site.Registry.Resolve(ctx, hold.Repository, hold.Tag)
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case errors.Is(err, registry.ErrNotFound):
+		return &local.Fault{
+			Kind:   local.KindMissingTag,
+			Reason: "the tag " + name + ", which protects it from garbage collection, is gone",
+		}, nil
+	case err == nil && d.GetDigest() != digest:
+		return &local.Fault{
+			Kind:   local.KindOtherDigest,
+			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + d.GetDigest(),
+		}, nil
+	}
+	return nil, nil // a tag that can't be read is no defect: the content was checked
+}
+
+// RepairHolds delivers lost content that is held for a ref again, with the tags that hold it.
+func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
+	all, err := x.heldFor(x.Desired.Catalog(), ref.Repository)
+	if err != nil {
+		return err
+	}
+	for _, h := range all {
+		if catalog.RefOf(h.rec) != ref {
+			continue
+		}
+		err := x.HoldContent(ctx, &catalogv1.Record{
+			Repository: ref.Repository, Tag: ref.Tag, Revision: h.rec.GetRevision(),
+			Target: h.rec.GetTarget(), Referrers: h.rec.GetReferrers(),
+		})
+		lost := errors.Is(err, transfer.ErrNotFound) || errors.Is(err, transfer.ErrDenied) ||
+			errors.Is(err, registry.ErrNotFound)
+		if h.alone && lost {
+			x.Events.Warning("Lost", ref.String(),
+				fmt.Sprintf("%s: %s, and no other site has it", h.rec.GetTarget().GetDigest(), h.why))
+			continue // asking again would not help
+		}
+		if err != nil {
+			return fmt.Errorf("%s, %s: %w", h.rec.GetTarget().GetDigest(), h.why, err)
+		}
+	}
+	return nil
+}

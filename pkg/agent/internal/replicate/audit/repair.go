@@ -1,0 +1,121 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
+// content. obstacles says, by digest, what can't be repaired automatically.
+func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles map[string]string, err error) {
+	obstacles = map[string]string{}
+	dropped := map[string]bool{}
+	for _, d := range list {
+		if d.Ref == (catalog.Ref{}) || x.Desired.Shadows(d.Ref.Repository) {
+			continue
+		}
+		if d.Forbidden {
+			obstacles[d.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
+			if err := x.Refs.RequestRepair(d.Ref); err != nil { // which asks for a scan, and reports the refusal
+				return obstacles, err
+			}
+			continue
+		}
+		damaged := d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
+		if place := d.Ref.Repository + "@" + d.Digest; damaged && !dropped[place] {
+			dropped[place] = true
+			why, err := x.dropDamaged(ctx, d)
+			if err != nil {
+				return obstacles, err
+			}
+			if why != "" {
+				obstacles[d.Digest] = why
+			}
+		}
+		switch d.Kind {
+		case local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes, local.KindMissingReferrer,
+			local.KindUnreadable:
+			err := errors.Join(x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
+			if err != nil {
+				return obstacles, err
+			}
+		}
+		if err := x.Refs.RequestRepair(d.Ref); err != nil {
+			return obstacles, err
+		}
+	}
+	return obstacles, nil
+}
+
+// dropDamaged removes damaged content from the registry, so that it can be put again. It returns why that is
+// not possible, with advice.
+func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, err error) {
+	if x.Embedded != nil {
+		dropped, err := x.Embedded.DropDamaged(ctx, d.Digest)
+		if err != nil || !dropped {
+			return "", err
+		}
+		return "", x.Store.ForgetDigest(d.Digest) // it is gone from all repositories
+	}
+	advice := "remove the file " + causes.BlobFile(d.Digest) + " from the registry's storage, and it is sent again"
+	if digests.Long(d.Digest) {
+		advice = "remove it from the registry's storage, and it is sent again"
+	}
+	if d.Kind == local.KindUnreadable && d.Manifest {
+		if _, err := x.Registry.Manifest(ctx, d.Ref.Repository, d.Digest); err == nil {
+			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
+				"repositories/%s/_manifests/tags/%s/current/link from the registry's storage",
+				x.Store.Name(d.Ref.Repository), d.Ref.Tag), nil
+		}
+	}
+	if d.Kind == local.KindUnreadable || d.Manifest {
+		// Deleting a manifest would delete all its tags. Put it again, which some registries accept.
+		return "the registry keeps its copy when the content is put again; " + advice, nil
+	}
+	err = x.Registry.DeleteBlob(ctx, d.Ref.Repository, d.Digest)
+	if x.Registry.HasPrivateHolds(d.Ref.Repository) && x.Registry.DeleteBlob(ctx, registry.HeldRepository, d.Digest) == nil &&
+		errors.Is(err, registry.ErrNotFound) {
+		err = nil
+	}
+	switch {
+	case ctx.Err() != nil:
+		return "", ctx.Err()
+	case err != nil:
+		return fmt.Sprintf("it can't be replaced from here (%s); %s", x.Summarize(err), advice), nil
+	}
+	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
+}
+
+// refsContaining returns the live records that contain a digest, and have their content in one of some sorted places.
+func (x *Auditor) refsContaining(ctx context.Context, digest string, places []string) (out []*catalogv1.Record) {
+	snap := x.Desired.Catalog()
+	add := func(rec *catalogv1.Record) {
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) &&
+			x.Content.IsUnder(ctx, rec, digest) {
+			out = append(out, rec)
+		}
+	}
+	for _, repo := range places {
+		for rec := range snap.Repository(repo) {
+			add(rec)
+		}
+	}
+	if slices.Contains(places, registry.HeldRepository) {
+		for rec := range snap.Marked() {
+			if _, added := slices.BinarySearch(places, rec.GetRepository()); !added && len(rec.GetReleases()) > 0 {
+				add(rec)
+			}
+		}
+	}
+	return out
+}

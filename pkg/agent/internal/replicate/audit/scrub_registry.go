@@ -1,0 +1,256 @@
+package audit
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"golang.org/x/time/rate"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// ScrubRate is how many bytes a second the scrub reads from the registry at most.
+	ScrubRate = 32 << 20
+	// ScrubKey is the store's key for the position of the scrub.
+	ScrubKey = "scrub"
+	// scrubTries is how often the repair of a digest may fail before the scrub continues.
+	scrubTries = 3
+	// scrubNames is how many refs an event names.
+	scrubNames = 3
+)
+
+// ScrubForever checks once in scrub.interval all content that this site's registry should have: whether it
+// exists, and whether its bytes are correct. Lost and damaged content is delivered again.
+func (x *Auditor) ScrubForever(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+		return
+	case <-x.FirstSweep: // before it, much may not have been delivered yet
+	}
+	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
+	s := &scrubber{
+		interval: x.Config.Scrub.Interval, list: x.ScrubList, check: w.Check, log: x.Logger, env: x.Env,
+		load: func() (st ScrubState, err error) { return st, x.Store.ReadValue(ScrubKey, &st) },
+		save: func(st ScrubState) error { return x.Store.WriteValue(ScrubKey, st) },
+	}
+	s.run(ctx)
+}
+
+// addContent adds all digests that lie under the live records and the held content of a repository to a window.
+func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
+	snap := x.Desired.Catalog()
+	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
+		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+			w.add(digest, true, 0, repo) // even if it can't be read: then the check finds it missing
+			m, err := x.Content.ReadManifest(ctx, repo, digest)
+			return registry.Manifest(m), err
+		}
+		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
+			// If a manifest is missing, what lies under it is checked after the repair.
+			_ = x.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+				for _, b := range p.Blobs {
+					w.add(b.GetDigest(), false, b.GetSize(), repo)
+				}
+				for _, f := range p.Foreign {
+					w.addForeign(f, repo, PurposeOf(rec, root.GetDigest()))
+				}
+				return nil
+			})
+		}
+	}
+	for rec := range snap.Repository(repository) {
+		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+			for _, t := range catalog.Content(rec) {
+				repo := rec.GetRepository()
+				if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
+					repo = x.Registry.PlaceOf(repo, t.Descriptor.GetDigest())
+				}
+				if t.Descriptor.GetDigest() != catalog.ExpiredBase(rec) {
+					walk(rec, t, repo)
+				}
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+	}
+	held, err := x.heldFor(snap, repository)
+	if err != nil {
+		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
+	}
+	for _, h := range held {
+		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.place)
+		w.add(h.rec.GetTarget().GetDigest(), true, 0, h.place) // the window may have been emptied since
+		w.addHold(h.rec.GetTarget().GetDigest(), repository)
+	}
+}
+
+// Scrubbing checks single digests for the scrub.
+type Scrubbing struct {
+	A       *Auditor
+	Pace    *rate.Limiter
+	Metrics telemetry.ScrubMetrics
+
+	failures int                               // failed repairs in a row
+	read     *simplelru.LRU[string, time.Time] // see wasRead
+}
+
+// Check checks a digest in each of its repositories. It returns false if the registry does not answer.
+func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
+	c, digest := w.A.newChecker(true, w.Pace), digests.FromHex(item.Digest)
+	shared := item.Prefix != "" && !item.Manifest // the item of withSharers has no prefix
+	wasRead := shared && w.wasRead(digest)
+	c.sound[sha256.Sum256([]byte(digest))] = wasRead
+	faults := map[string]*local.Fault{}
+	for _, repo := range item.Repos {
+		c.enter(repo)
+		var t *local.Fault
+		var err error
+		if item.Manifest {
+			t, err = c.checkManifest(ctx, digest)
+			for _, owner := range item.Holds {
+				if err == nil && t == nil {
+					t, err = w.checkHold(ctx, c, owner, digest)
+				}
+			}
+		} else if p := item.Foreign[repo]; p != nil {
+			t, err = c.checkForeign(ctx, p, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
+		} else {
+			t, err = c.checkBlob(ctx, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
+		}
+		if err != nil {
+			return true // ctx ended
+		}
+		if t != nil && !t.Forbidden {
+			faults[repo] = t
+		}
+	}
+	if shared && len(faults) > 0 {
+		return w.Check(ctx, w.withSharers(item))
+	}
+	if shared && !wasRead && c.counts.bytes.Load() > 0 {
+		w.read.Add(digest, time.Now())
+	}
+	w.Metrics.Checked.Inc()
+	w.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
+	if len(faults) == 0 {
+		return true
+	}
+	if w.A.Registry.Ping(ctx) != nil {
+		return false
+	}
+	if err := w.repair(ctx, item, digest, faults); err != nil && ctx.Err() == nil {
+		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
+		if w.failures++; w.failures < scrubTries {
+			return false
+		}
+		// It must not hold up the rest. The next pass finds it again.
+		w.A.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
+	}
+	w.failures = 0
+	return true
+}
+
+// checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
+func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Fault, error) {
+	if w.A.Registry.PlaceOf(owner, digest) != c.repo {
+		return nil, nil
+	}
+	t, err := c.checkHoldTag(ctx, owner, digest)
+	if t == nil {
+		return nil, err
+	}
+	held, _ := w.A.heldFor(w.A.Desired.Catalog(), owner) // it may have been released since it was listed
+	if !slices.ContainsFunc(held, func(h heldContent) bool { return h.rec.GetTarget().GetDigest() == digest }) {
+		return nil, nil
+	}
+	return t, nil
+}
+
+// repair delivers lost or damaged content again, and reports it in an event.
+func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, faults map[string]*local.Fault) error {
+	held, err := w.A.listHeld(w.A.Desired.Catalog())
+	if err != nil {
+		w.A.Logger.Warn("listing held content failed", "error", err)
+	}
+	var diffs []local.Defect
+	for _, h := range held {
+		if t := faults[h.place]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
+			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
+		}
+	}
+	for _, rec := range w.A.refsContaining(ctx, digest, slices.Sorted(maps.Keys(faults))) {
+		t := faults[rec.GetRepository()]
+		if t == nil && len(rec.GetReleases()) > 0 {
+			t = faults[registry.HeldRepository]
+		}
+		if t == nil {
+			continue
+		}
+		if meant, err := w.shouldHave(ctx, rec); err != nil {
+			return err
+		} else if !meant {
+			continue
+		}
+		diffs = append(diffs, defectOf(catalog.RefOf(rec), item.Manifest, digest, t, ""))
+	}
+	if len(diffs) == 0 {
+		return nil // no ref here contains it any more
+	}
+	words, err := w.A.repair(ctx, diffs)
+	if err != nil {
+		return err
+	}
+	w.Metrics.Damaged.Inc()
+	var names []string
+	for _, d := range diffs[:min(len(diffs), scrubNames)] {
+		names = append(names, d.Ref.String())
+	}
+	text := fmt.Sprintf("%s of %s: %s", diffs[0].Kind, digest, diffs[0].Reason)
+	if why := words[digest]; why != "" {
+		text += "; " + why
+	}
+	text += "; delivered again: " + strings.Join(names, ", ")
+	if n := len(diffs) - len(names); n > 0 {
+		text += fmt.Sprintf(" and %d more", n)
+	}
+	w.A.Events.Warning("Scrubbed", diffs[0].Ref.String(), text)
+	w.A.Logger.Warn("the registry lost or damaged content",
+		"digest", digest, "reason", diffs[0].Kind+": "+diffs[0].Reason, "count", len(diffs))
+	return nil
+}
+
+// shouldHave reports whether this site's registry should have everything under a record: it was delivered,
+// and its tag still exists. Other refs are still to be delivered, or were changed here, and the scrub leaves
+// them alone.
+func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+	ref := catalog.RefOf(rec)
+	if s := w.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
+		return false, nil
+	}
+	if len(rec.GetReleases()) > 0 {
+		return w.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
+	}
+	ours, err := w.A.Registry.Observe(ctx, ref)
+	switch {
+	case err != nil:
+		return true, nil // the tag can't be read, which the repair fixes
+	case ours == "":
+		return w.A.Registry.IsListed(ctx, ref)
+	}
+	return ours == rec.GetTarget().GetDigest(), nil
+}

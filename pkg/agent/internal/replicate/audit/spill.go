@@ -1,0 +1,144 @@
+package audit
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"iter"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+)
+
+// listSorted yields the digests after a given one that walk adds, in order. It walks once, and sorts in a temporary
+// file in dir what does not fit into memory. If that fails, as on a full disk, it walks again for each window.
+func listSorted(
+	ctx context.Context, dir string, log *slog.Logger, after string, walk func(context.Context, *window),
+) iter.Seq[scrubItem] {
+	return func(yield func(scrubItem) bool) {
+		s := &spill{dir: dir}
+		defer s.close()
+		for at := after; ; s = nil {
+			w := &window{after: at, items: map[string]*scrubItem{}, spill: s}
+			if walk(ctx, w); ctx.Err() != nil {
+				return
+			}
+			for it := range s.merge(w.sorted()) {
+				if w.last != "" && it.Digest > w.last {
+					break
+				}
+				if at = it.Digest; !yield(it) {
+					return
+				}
+			}
+			if s != nil && s.err != nil {
+				log.Warn("sorting digests in a temporary file failed; the scrub is slower", "error", s.err)
+			} else if w.last == "" {
+				return
+			}
+		}
+	}
+}
+
+// spill is a temporary file with sorted runs of items.
+type spill struct {
+	dir  string
+	file *os.File // nil until the first write
+	size int64
+	runs []*run
+	err  error // of the first write or read that failed
+}
+
+// run is a sorted list of items, of which head is the current one.
+type run struct {
+	head scrubItem
+	next func(*scrubItem) error // io.EOF at the end
+}
+
+// write appends a run, and reports whether it could.
+func (s *spill) write(items []scrubItem) bool {
+	if s.file == nil && s.err == nil {
+		if s.file, s.err = os.CreateTemp(s.dir, "scrub-"); s.err == nil {
+			s.err = os.Remove(s.file.Name()) // so that a crash leaves nothing behind
+		}
+	}
+	var buf bytes.Buffer
+	for i, enc := 0, json.NewEncoder(&buf); i < len(items) && s.err == nil; i++ {
+		s.err = enc.Encode(items[i])
+	}
+	if s.err == nil {
+		_, s.err = s.file.Write(buf.Bytes())
+	}
+	if s.err != nil {
+		return false
+	}
+	dec := json.NewDecoder(io.NewSectionReader(s.file, s.size, int64(buf.Len())))
+	s.runs = append(s.runs, &run{next: func(it *scrubItem) error { return dec.Decode(it) }})
+	s.size += int64(buf.Len())
+	return true
+}
+
+// merge yields the items of all runs and of rest in order, each digest once. It stops if a read fails.
+func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
+	if s == nil || len(s.runs) == 0 {
+		return slices.Values(rest)
+	}
+	runs := append(s.runs, &run{next: func(it *scrubItem) error {
+		if len(rest) == 0 {
+			return io.EOF
+		}
+		*it, rest = rest[0], rest[1:]
+		return nil
+	}})
+	return func(yield func(scrubItem) bool) {
+		for at := ""; ; { // the heads are empty at first
+			w := window{items: map[string]*scrubItem{}}
+			for i, r := range runs {
+				if r.head.Digest != at {
+					continue
+				}
+				w.addItem(r.head)
+				r.head = scrubItem{}
+				if err := r.next(&r.head); errors.Is(err, io.EOF) {
+					runs[i] = nil
+				} else if err != nil {
+					s.err = err
+					return
+				}
+			}
+			runs = slices.DeleteFunc(runs, func(r *run) bool { return r == nil })
+			if it := w.items[at]; it != nil && !yield(*it) || len(runs) == 0 {
+				return
+			}
+			at = slices.MinFunc(runs, func(a, b *run) int { return strings.Compare(a.head.Digest, b.head.Digest) }).head.Digest
+		}
+	}
+}
+
+// addItem adds what another window has collected about a digest.
+func (w *window) addItem(it scrubItem) {
+	digest := digests.FromHex(it.Digest)
+	for _, repo := range it.Repos {
+		if p := it.Foreign[repo]; p != nil {
+			w.addForeign(&catalogv1.Descriptor{Digest: digest, Size: it.Size}, repo, p)
+		} else {
+			w.add(digest, it.Manifest, it.Size, repo)
+		}
+	}
+	for _, repo := range it.Holds {
+		w.addHold(digest, repo)
+	}
+}
+
+func (s *spill) close() {
+	if s.file != nil {
+		_ = s.file.Close() // nothing in it is needed any more
+	}
+}

@@ -1,0 +1,103 @@
+package audit
+
+import (
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+)
+
+// scrubItem is a digest that the catalog contains. A spill writes it as JSON.
+type scrubItem struct {
+	Digest   string // without the algorithm: see digests.Hex
+	Manifest bool
+	Size     int64
+	Repos    []string
+	// Prefix is the part of its position before the digest: see scrub_order.go.
+	Prefix string `json:"-"`
+	// Due is the part of a pass after which it is checked, if that is later than its position says.
+	Due float64 `json:"-"`
+	// Holds are the repositories for which this manifest is held.
+	Holds []string `json:",omitempty"`
+	// Foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
+	Foreign map[string]*transferv1.Purpose
+}
+
+// window collects digests, and moves them to a file if there are many. If it can't, it keeps the first ones.
+type window struct {
+	after string
+	items map[string]*scrubItem
+	last  string // digests after it are not needed; empty: all are
+	spill *spill // nil: there is none
+}
+
+// add adds a digest of a repository.
+func (w *window) add(digest string, manifest bool, size int64, repo string) {
+	if it, fresh := w.item(digest, manifest, size, repo); !fresh && it != nil {
+		delete(it.Foreign, repo) // something needs it
+	}
+}
+
+// addHold notes that a manifest, which was just added, is held for a repository.
+func (w *window) addHold(digest, repo string) {
+	if it := w.items[digests.Hex(digest)]; it != nil && !slices.Contains(it.Holds, repo) {
+		it.Holds = append(it.Holds, repo)
+	}
+}
+
+// addForeign adds a foreign layer, which may be missing.
+func (w *window) addForeign(f *catalogv1.Descriptor, repo string, p *transferv1.Purpose) {
+	it, fresh := w.item(f.GetDigest(), false, f.GetSize(), repo)
+	if !fresh {
+		return
+	}
+	if it.Foreign == nil {
+		it.Foreign = map[string]*transferv1.Purpose{}
+	}
+	it.Foreign[repo] = p
+}
+
+// item returns the item of a digest, or nil outside of the window, and whether the repository is new to it.
+func (w *window) item(digest string, manifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
+	if len(w.items) >= 2*scrubWindow {
+		w.trim()
+	}
+	d := digests.Hex(digest)
+	if d <= w.after || w.last != "" && d > w.last {
+		return nil, false
+	}
+	if it = w.items[d]; it == nil {
+		it = &scrubItem{Digest: d, Manifest: manifest, Size: size}
+		w.items[d] = it
+	}
+	if !slices.Contains(it.Repos, repo) {
+		it.Repos = append(it.Repos, repo)
+		return it, true
+	}
+	return it, false
+}
+
+// trim makes room in memory.
+func (w *window) trim() {
+	all := w.sorted()
+	if w.spill != nil && w.spill.write(all) {
+		clear(w.items)
+		return
+	}
+	for _, it := range all[scrubWindow:] {
+		delete(w.items, it.Digest)
+	}
+	w.last = all[scrubWindow-1].Digest
+}
+
+func (w *window) sorted() []scrubItem {
+	all := make([]scrubItem, 0, len(w.items))
+	for _, it := range w.items {
+		all = append(all, *it)
+	}
+	slices.SortFunc(all, func(a, b scrubItem) int { return strings.Compare(a.Digest, b.Digest) })
+	return all
+}

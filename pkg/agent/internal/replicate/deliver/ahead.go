@@ -1,0 +1,189 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// FetchAhead makes this registry hold all content of a pin, or of a record that has releases. If it
+// is here already, that costs only a read of the store.
+func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
+	raw, _ := dr.Desired.Record(ref)
+	if !desired.HoldsContent(raw) || catalog.Optional(raw) {
+		dr.Refs.SetAhead(ref, 0)
+		return dr.holdSignature(ctx, raw)
+	}
+	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(raw) && dr.Refs.Repair(ref) == 0 {
+		return nil
+	}
+	if err := dr.Node.CheckRecord(raw); err != nil {
+		return err
+	}
+	if len(raw.GetReleases()) == 0 {
+		return dr.holdPin(ctx, raw)
+	}
+	var refused error // an image that has no place must not delay those that are released
+	for _, t := range catalog.Content(raw) {
+		if err := dr.fetchTarget(ctx, raw, t); errors.As(err, new(*causes.PrivateError)) {
+			refused = err
+		} else if err != nil {
+			return err
+		}
+	}
+	if refused != nil {
+		return refused
+	}
+	dr.Refs.SetAhead(ref, raw.GetRevision())
+	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", raw.GetRevision()))
+	dr.Queue.Add(queue.KeyOf(ref)) // it may be complete now
+	for _, r := range raw.GetReleases() {
+		for _, back := range []bool{false, true} {
+			for _, m := range dr.movingWith(raw, r.GetRollout(), back) {
+				// It may have waited for this content.
+				dr.Queue.Add(queue.KeyOf(catalog.RefOf(m)))
+			}
+		}
+	}
+	return nil
+}
+
+// holdPin holds the image of a pin, so that the tag can be put back without a transfer.
+func (dr *Deliverer) holdPin(ctx context.Context, rec *catalogv1.Record) error {
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
+	if err == nil && (!held || len(rec.GetReferrers()) > 0) { // they may be newer than the hold
+		err = dr.HoldContent(ctx, rec)
+	}
+	if err == nil {
+		dr.Refs.SetAhead(catalog.RefOf(rec), rec.GetRevision())
+		dr.queueSignatures(repo, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
+	}
+	return err
+}
+
+// aheadReason returns why content is delivered ahead of its tag.
+func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
+	const only = "only the content for now"
+	if f, until := dr.Desired.Frozen(raw); f != nil {
+		return only + ": the tag is frozen " + causes.DescribeFreeze(f, until)
+	}
+	releases := raw.GetReleases()
+	if len(releases) == 0 {
+		return only
+	}
+	newest := releases[len(releases)-1]
+	switch id := newest.GetRollout(); {
+	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(raw)):
+		return only
+	case id != "":
+		return only + ": the tag waits for its wave of rollout " + id
+	}
+	return only + ": the tag waits for a promotion"
+}
+
+// fetchTarget makes this registry hold one target of a record, whatever the tag shows.
+func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t catalog.Target) error {
+	ref := catalog.RefOf(raw)
+	defer dr.queueSignatures(ref.Repository, t)
+	if base := catalog.ExpiredBase(raw); base == t.Descriptor.GetDigest() {
+		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
+	}
+	rec := &catalogv1.Record{
+		Repository: ref.Repository, Tag: ref.Tag, Target: t.Descriptor, Referrers: t.Referrers,
+		Revision: raw.GetRevision(), Traceparent: contentTrace(raw, t.Descriptor.GetDigest()),
+	}
+	if err := dr.checkTurnToHold(ctx, rec); err != nil {
+		return err
+	}
+	return dr.Refs.WhileKept(ctx, rec, true, func(ctx context.Context) error {
+		shows, err := dr.Registry.Observe(ctx, ref)
+		if err != nil {
+			return err
+		}
+		dr.Refs.BeginAhead(ref, raw.GetRevision(), shows, dr.aheadReason(raw))
+		d := newDelivery(dr, ref, rec, "")
+		d.holdOnly = true
+		return d.carryOut(ctx)
+	})
+}
+
+// checkTurnToHold is CheckTurn for content that is not in the shared storage yet. One member delivers it, and
+// the others find it there.
+func (dr *Deliverer) checkTurnToHold(ctx context.Context, rec *catalogv1.Record) error {
+	digest := rec.GetTarget().GetDigest()
+	if dr.Config.Registry.Shared == "" || dr.Has(ctx, rec.GetRepository(), digest) ||
+		dr.Desired.MayHoldPrivately() && dr.Has(ctx, registry.HeldRepository, digest) {
+		return nil
+	}
+	return dr.CheckTurn(ctx, rec)
+}
+
+// HoldContent makes this registry hold the target and the referrers of a record, whatever the tag shows and
+// whatever this site remembers.
+func (dr *Deliverer) HoldContent(ctx context.Context, rec *catalogv1.Record) error {
+	if err := dr.checkTurnToHold(ctx, rec); err != nil {
+		return err
+	}
+	d := newDelivery(dr, catalog.RefOf(rec), rec, "")
+	d.holdOnly, d.recheckHold = true, true
+	return d.carryOut(ctx)
+}
+
+// choosePlace sets the repository into which the content goes, and the one from which it may be mounted. A registry
+// collects what no tag keeps, so what this site remembers of such content does not count.
+func (d *delivery) choosePlace(ctx context.Context) (err error) {
+	reg, repo, digest := d.site.Registry, d.ref.Repository, d.rec.GetTarget().GetDigest()
+	d.repo, d.other = repo, ""
+	if d.holdOnly {
+		if d.repo, err = reg.PlaceAhead(ctx, repo, digest); err != nil {
+			return err
+		}
+	}
+	switch held := reg.PlaceOf(repo, digest); {
+	case d.repo != repo:
+		d.other = repo
+		if d.again, err = d.site.Store.MayHold(repo, digest); err != nil || held == d.repo {
+			return err
+		}
+		return errors.Join(reg.BeginHold(d.repo, repo, digest), d.forget(d.repo))
+	case held != repo:
+		if d.other, d.again = held, true; d.ours != digest {
+			return d.forget(repo)
+		}
+	}
+	return nil
+}
+
+// putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
+func (d *delivery) putHold(ctx context.Context) error {
+	repo, digest := d.ref.Repository, d.rec.GetTarget().GetDigest()
+	if d.recheckHold {
+		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
+		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.repo, repo, digest))
+		if err != nil || now == digest && d.repo == repo {
+			return err
+		}
+	} else if held, err := d.site.Registry.HoldsAll(d.repo, repo, digest); err != nil || held {
+		return err
+	}
+	m, err := d.manifest(ctx, digest)
+	if err != nil {
+		return err
+	}
+	d.wrote.Store(true)
+	if err := d.site.Registry.TagHold(ctx, d.repo, repo, digest, m); err != nil {
+		return err
+	}
+	return d.site.Store.MarkManifests(d.repo, store.Held, digest)
+}

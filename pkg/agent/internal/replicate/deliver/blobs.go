@@ -1,0 +1,204 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// findBlobs asks the registry for blobs of which the store knows nothing, so that no blob is fetched that is
+// there already.
+func (d *delivery) findBlobs(ctx context.Context, repo string) error {
+	var mu sync.Mutex
+	found := map[string]int64{}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(wait.ParallelSteps)
+	for digest, named := range d.blobSizes {
+		if has, err := d.hasBlob(digest, d.repo, repo); err != nil || has {
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		g.Go(func() error {
+			size, err := d.site.Registry.CheckBlob(gctx, repo, digest, named)
+			switch {
+			case errors.As(err, new(*causes.DamagedError)):
+				return err
+			case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
+				return d.forgetOtherSize(repo, digest) // not there, or no permission to ask: then the upload shows it
+			case err != nil:
+				return err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			found[digest] = size
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return d.site.Store.AddSizedBlobs(repo, found)
+}
+
+// forgetOtherSize forgets a blob that the store has with another size, and that the registry did not confirm.
+func (d *delivery) forgetOtherSize(repo, digest string) error {
+	size, known, err := d.site.Store.BlobSize(repo, digest)
+	if !known || size == d.blobSizes[digest] {
+		return err
+	}
+	return d.site.Store.Forget(repo, digest)
+}
+
+// hasBlob reports whether one of some repositories is known to have a blob.
+func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
+	for _, repo := range repos {
+		if has, err := d.site.Registry.KnowsBlob(repo, digest, d.blobSizes[digest]); has || err != nil {
+			return has, err
+		}
+	}
+	return false, nil
+}
+
+// pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
+// and uploads it while it is still arriving.
+func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing.Span) (err error) {
+	req := d.request(d.rootOf[s.Digest], s.Digest)
+	req.Size = d.blobSizes[s.Digest]
+	up := &upload{req: req, arrived: arrived{d: d}}
+	mounted := false
+	defer func() {
+		sent, saved, opened := up.close(ctx, err)
+		if opened {
+			d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), sent, saved)
+		}
+		describeBlob(span, req, mounted, opened, sent)
+	}()
+	if len(s.From) == 0 {
+		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
+	}
+	if err == nil {
+		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, s.From...)
+	}
+	if large := new(source.TooLargeError); errors.As(err, &large) {
+		up.close(ctx, err)
+		up = &upload{req: req, arrived: arrived{d: d}, blob: large.Window}
+		err = d.passBlob(ctx, up, large.Window)
+	}
+	if err != nil {
+		return err
+	}
+	if mounted && !d.again {
+		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
+		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
+	}
+	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
+	return d.site.Store.AddBlobs(d.repo, s.Digest)
+}
+
+// upload is a blob for the registry. It is opened when the registry needs the first byte.
+type upload struct {
+	req     transfer.Request
+	arrived arrived
+
+	opening wait.Lock // guards blob and closed
+	blob    source.Blob
+	closed  bool
+}
+
+func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
+	if err := u.opening.Lock(ctx); err != nil {
+		return nil, err
+	}
+	defer u.opening.Unlock()
+	switch {
+	case u.closed:
+		return nil, store.ErrClosed
+	case u.blob == nil:
+		u.blob, err = u.arrived.d.site.Source.Open(ctx, u.req)
+	}
+	return u.blob, err
+}
+
+// close closes the blob if it was opened, and returns how many bytes each sender gave and a delta saved.
+func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, saved int64, opened bool) {
+	u.opening.Hold()
+	defer u.opening.Unlock()
+	if u.closed = true; u.blob == nil {
+		return nil, 0, false
+	}
+	sent, saved = u.blob.Close(ctx, result)
+	return sent, saved, true
+}
+
+// Size implements registry.BlobSource.
+func (u *upload) Size() int64 { return u.req.Size }
+
+// Wait implements registry.BlobSource.
+func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
+	blob, err := u.open(ctx)
+	if err != nil {
+		return 0, err
+	}
+	n, err := blob.Wait(ctx, off)
+	if err == nil {
+		u.arrived.upTo(off + n)
+	}
+	return n, err
+}
+
+// ReadAt implements registry.BlobSource. Wait has opened the blob.
+func (u *upload) ReadAt(p []byte, off int64) (int, error) { return u.blob.ReadAt(p, off) }
+
+// arrived counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
+type arrived struct {
+	d  *delivery
+	mu sync.Mutex
+	n  int64
+}
+
+func (a *arrived) upTo(n int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if n > a.n {
+		a.d.setBytesLeft(max(0, a.d.bytesLeft.Load()-(n-a.n)))
+		a.n = n
+	}
+}
+
+// asSizeError returns a SizeError, which names the wrong manifest, if the sources have a blob with another
+// size.
+func (d *delivery) asSizeError(blob string, err error) error {
+	if !errors.Is(err, transfer.ErrSize) {
+		return err
+	}
+	manifest := ""
+	for digest, m := range d.parsed {
+		if slices.ContainsFunc(m.Blobs, func(b *catalogv1.Descriptor) bool { return b.GetDigest() == blob }) {
+			manifest = digest
+			break
+		}
+	}
+	has := "it has another size"
+	if size, known := transfer.SizeOf(err); known {
+		has = fmt.Sprintf("it has %d", size)
+	}
+	return &causes.SizeError{Manifest: manifest, Blob: blob, Named: d.blobSizes[blob], Has: has, Err: err}
+}

@@ -1,0 +1,101 @@
+// Package deliver changes tags in this site's registry. To deliver an image it gathers the manifests, puts what
+// the registry lacks, and moves the tag last. It reads content through source.Source, and does not know where
+// that comes from.
+package deliver
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	// CheckRecord returns an error if a record's signature does not verify.
+	CheckRecord(*catalogv1.Record) error
+	Roster() tree.Roster
+}
+
+// Queue has the refs that must be compared with their records.
+type Queue interface {
+	Add(queue.Key)
+	Later(queue.Key, time.Duration)
+	Failures(queue.Key) int
+}
+
+// Deliverer changes tags in this site's registry. It owns the turn of the sets of tags that move together.
+type Deliverer struct {
+	Config   *config.Config
+	Registry *local.Registry
+	Store    naming.Store
+	Desired  *desired.View
+	Refs     *refs.Table
+	Source   source.Source
+	Node     Node
+	Queue    Queue
+	// MergeInput returns what is known of a ref whose tag shows a digest.
+	MergeInput func(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
+	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
+	Has func(ctx context.Context, repo, digest string) bool
+	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
+	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
+	Heavy       source.Heavy // bounds the large manifests in memory
+	Underway    *Underway
+
+	Counts *telemetry.Counts
+	Events *telemetry.Events
+	Tracer telemetry.Tracer
+	Logger *slog.Logger
+
+	sets   moveSets
+	dating wait.Locks // by repository: see keepNewestLast
+}
+
+// Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
+// tag shows now. After an interruption at any point it can be called again. causes.ErrInLine means that the ref
+// returns to the queue when the tag can be put.
+func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error {
+	m := dr.newMove(rec, ours, time.Now())
+	if m.d != nil {
+		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
+	}
+	return dr.Refs.WhileKept(ctx, rec, false, func(ctx context.Context) error {
+		dr.Refs.Begin(m.ref, rec.GetRevision(), ours)
+		return dr.moveAlone(ctx, m, "")
+	})
+}
+
+// Remove deletes the tag of a deleted record. The tag showed ours at a time.
+func (dr *Deliverer) Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error {
+	return dr.moveAlone(ctx, dr.newMove(rec, ours, seenAt), desired.ChangedBy(rec))
+}
+
+// Trim removes a tag that this site delivered, since the group keeps newer ones. No hold keeps its content,
+// which can be fetched again.
+func (dr *Deliverer) Trim(ctx context.Context, rec *catalogv1.Record) error {
+	ref := catalog.RefOf(rec)
+	if err := dr.deleteTag(ctx, ref); err != nil {
+		return err
+	}
+	why := "newer tags are kept"
+	if !dr.Desired.SelectedAt(dr.Config.Group, ref) {
+		why = "subscribe.tags does not select it"
+	}
+	dr.Events.Normal("Trimmed", ref.String(), why)
+	return dr.Refs.Trimmed(ref, rec.GetRevision())
+}

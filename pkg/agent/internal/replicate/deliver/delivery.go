@@ -1,0 +1,328 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// maxPlans is how many plans a delivery makes. It makes a new one when the registry turns out to lack content that
+// this site remembered there.
+const maxPlans = 3
+
+// delivery is one attempt to make this site's registry show a record, or hold its content.
+type delivery struct {
+	site        *Deliverer
+	ref         catalog.Ref
+	rec         *catalogv1.Record
+	repo        string        // into which the content goes: that of the ref, or the place of the hold
+	other       string        // the other one of these two, if it may have the content
+	again       bool          // the registry has the image already, so the delivery saves no transfer
+	ours        string        // the digest that the tag showed before
+	holdOnly    bool          // put the target under a hold, and leave the tag as it is
+	recheckHold bool          // ask the registry whether the hold exists
+	inOrder     bool          // the tag waits for older ones
+	signs       []catalog.Ref // the refs that wait for this delivery, since it restores their signature
+	prove       bool          // the tag moves only if the registry serves the image: see needsProof
+	served      bool          // the registry has served the image by its tag
+	// start is called before the tag moves, and waits for the tags that move together with it.
+	start func(context.Context) error
+
+	// What lies under the record, by digest.
+	manifests     map[string]registry.Manifest // without Content beyond maxManifestBytes: use manifest
+	manifestBytes atomic.Int64                 // of the Content in manifests
+	manifestSizes map[string]int64
+	parsed        map[string]reconcile.Manifest
+	blobSizes     map[string]int64  // of all blobs, also of foreign layers
+	rootOf        map[string]string // the root under which a manifest or blob was found first
+
+	foreign       map[string]bool             // foreign layers: the image is shown without those that no source has
+	absentForeign map[string]bool             // those that no source has: see findForeign
+	wrongSize     map[string]bool             // those that have another size at the sources
+	older         *transfer.OlderVersionError // the source whose version can't send some of them
+
+	unlisted   unlistedReferrers
+	bytesLeft  atomic.Int64 // still to be fetched
+	wrote      atomic.Bool  // something was sent to the registry, even if it was refused
+	askedPeers atomic.Bool  // a manifest was requested from other sites
+	present    int64        // bytes of blobs that the repository had at the first plan; -1: there was no plan yet
+}
+
+func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours string) *delivery {
+	return &delivery{
+		site: dr, ref: ref, rec: rec, repo: ref.Repository, ours: ours, present: -1,
+		manifests: map[string]registry.Manifest{}, manifestSizes: map[string]int64{},
+		parsed: map[string]reconcile.Manifest{}, blobSizes: map[string]int64{}, rootOf: map[string]string{},
+		foreign: map[string]bool{}, wrongSize: map[string]bool{},
+	}
+}
+
+// carryOut puts everything that the registry lacks, then the tag or the hold.
+func (d *delivery) carryOut(ctx context.Context) error {
+	ctx, span := d.site.traceDelivery(ctx, d)
+	err := d.attempt(ctx)
+	if again := false; err != nil && d.repo != d.ref.Repository {
+		if again, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.rec.GetTarget().GetDigest(), err); again {
+			err = d.attempt(ctx) // in the repository of the ref
+		}
+	}
+	d.endTrace(ctx, span, err)
+	return err
+}
+
+func (d *delivery) attempt(ctx context.Context) (err error) {
+	d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), nil, 0)
+	if err := d.gather(ctx); err != nil {
+		return err
+	}
+	if err := d.choosePlace(ctx); err != nil {
+		return err
+	}
+	if err := d.forgetLostReferrers(ctx); err != nil {
+		return err
+	}
+	defer d.site.Underway.add(d)()
+	// A purge waits for the deliveries that are under way, so this comes after that.
+	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.rec.GetTarget().GetDigest()) {
+		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
+	}
+	for range maxPlans {
+		err = d.runPlan(ctx)
+		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {
+			err = d.runPlan(ctx)
+		}
+		if err = d.asSparseError(err); !d.forgetMissing(err) {
+			break
+		}
+	}
+	return err
+}
+
+// request returns the request to a source for a digest under a root of the record.
+func (d *delivery) request(root, digest string) transfer.Request {
+	return transfer.Request{
+		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.rec.GetRevision(), Root: root, Digest: digest,
+	}
+}
+
+// runPlan compares the repository with the record, and puts what is missing, stage by stage.
+func (d *delivery) runPlan(ctx context.Context) error {
+	if err := d.site.Registry.EnsureRepository(ctx, d.ref.Repository); err != nil {
+		return err
+	}
+	if err := d.findBlobs(ctx, d.repo); err != nil {
+		return err
+	}
+	if d.other != "" {
+		if err := d.findBlobs(ctx, d.other); err != nil {
+			return err
+		}
+	}
+	if err := d.findForeign(ctx); err != nil {
+		return err
+	}
+	plan, err := d.plan()
+	if err != nil {
+		return err
+	}
+	if d.present < 0 {
+		d.present = d.presentIn(plan)
+		if err := d.countPresent(); err != nil {
+			return err
+		}
+	}
+	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
+		// A source other than the link may take long, too. Only the link insists on a place.
+		priority, _ := d.site.Refs.Priority(d.ref)
+		queue.ClaimPlace(ctx, priority, plan.BytesToFetch)
+	}
+	for _, stage := range plan.Stages {
+		if err := d.runStage(ctx, stage); err != nil {
+			return err
+		}
+		if err := d.listReferrers(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// runStage runs some steps at once. A blob behind a stopped link does not end the others, which may come from nearby.
+func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
+	stops := make([]error, len(stage))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(wait.ParallelSteps)
+	for i, step := range stage {
+		g.Go(func() error {
+			err := d.step(ctx, step)
+			if err == nil {
+				d.site.Refs.ClearRefused(d.ref)
+			} else if _, stopped := transfer.StopOf(err); stopped {
+				stops[i], err = err, nil
+			}
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return cmp.Or(stops...)
+}
+
+// plan lists what the repository still needs, from what this site remembers of it.
+func (d *delivery) plan() (reconcile.Plan, error) {
+	repo := d.repo
+	marked := func(mark store.Mark) func(string) bool {
+		return func(digest string) bool {
+			ok, err := d.site.Store.Marked(repo, mark, digest)
+			return err == nil && ok
+		}
+	}
+	return reconcile.NewPlan(d.ref, d.rec, d.parsed, reconcile.Have{
+		Manifest: marked(store.Held), Referrer: marked(store.Listed),
+		Blob: func(digest string) bool {
+			ok, err := d.site.Store.HasBlob(repo, digest)
+			return err == nil && ok || d.absentForeign[digest]
+		},
+		BlobElsewhere: func(digest string) []string {
+			repos, _ := d.site.Store.BlobRepositories(digest)
+			if i := slices.Index(repos, d.site.Store.Name(d.other)); i > 0 {
+				repos[0], repos[i] = repos[i], repos[0] // only the first few are tried
+			}
+			return slices.DeleteFunc(repos, func(from string) bool { return from == d.site.Store.Name(repo) })
+		},
+	})
+}
+
+// presentIn returns how many bytes of blobs need not be put, by a plan.
+func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
+	for digest, size := range d.blobSizes {
+		if !d.absentForeign[digest] {
+			n += size
+		}
+	}
+	for _, stage := range plan.Stages {
+		for _, s := range stage {
+			if s.Kind == reconcile.MountBlob || s.Kind == reconcile.FetchBlob {
+				n -= d.blobSizes[s.Digest]
+			}
+		}
+	}
+	return n
+}
+
+// countPresent counts the bytes that the repository already had when the first delivery of this target began.
+// The store remembers that it began: what later attempts find in the repository was fetched for this target,
+// so it is not counted.
+func (d *delivery) countPresent() error {
+	repo, digest := d.repo, d.rec.GetTarget().GetDigest()
+	if has, err := d.site.Store.MayHold(repo, digest); err != nil || has || d.again {
+		return err
+	}
+	if begun, err := d.site.Store.Marked(repo, store.Begun, digest); err != nil || begun {
+		return err
+	}
+	if err := d.site.Store.MarkManifests(repo, store.Begun, digest); err != nil {
+		return err
+	}
+	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.present))
+	return nil
+}
+
+func (d *delivery) setBytesLeft(n int64) {
+	d.bytesLeft.Store(n)
+	d.site.Refs.SetBytesLeft(d.ref, n)
+}
+
+func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
+	if s.Kind != reconcile.PutTag {
+		d.wrote.Store(true)
+	}
+	if s.Kind == reconcile.PutManifest || s.Kind == reconcile.PutReferrer {
+		done, err := d.site.Heavy.Take(ctx, d.manifestSizes[s.Digest])
+		if err != nil {
+			return err
+		}
+		defer done()
+	}
+	switch s.Kind {
+	case reconcile.MountBlob, reconcile.FetchBlob:
+		return d.traceBlob(ctx, s)
+	case reconcile.PutManifest:
+		return d.putByDigest(ctx, s.Digest)
+	case reconcile.PutReferrer:
+		return d.putReferrer(ctx, s.Digest)
+	case reconcile.PutTag:
+		if d.holdOnly {
+			return d.putHold(ctx)
+		}
+		if err := d.restoreSignatures(ctx); err != nil {
+			return err
+		}
+		if d.inOrder && d.waitsInLine() {
+			return causes.ErrInLine
+		}
+		if d.prove {
+			if err := d.proveServed(ctx); err != nil {
+				return err
+			}
+		}
+		if err := d.start(ctx); err != nil {
+			return err
+		}
+		ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanTag)
+		err := d.putTag(ctx)
+		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, d.rec.GetTarget().GetDigest()) == nil
+		return err
+	}
+	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)
+}
+
+// forgetMissing reports whether the registry refused a manifest because content under it is missing. It then
+// forgets that any part of the image is in the repository, so that the next plan checks all of them. The refusal
+// does not name referrers, which may be lost as well.
+func (d *delivery) forgetMissing(err error) bool {
+	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
+		return false
+	}
+	return d.forget(d.repo) == nil
+}
+
+// forget forgets that any part of the image is in a repository.
+func (d *delivery) forget(repo string) error {
+	return d.site.Store.Forget(repo, slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))...)
+}
+
+// asSparseError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that
+// this site does not subscribe to.
+func (d *delivery) asSparseError(err error) error {
+	var re *registry.Error
+	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &re) || len(re.Missing) == 0 {
+		return err
+	}
+	for _, digest := range re.Missing {
+		if _, blob := d.blobSizes[digest]; blob || d.manifests[digest].Digest != "" {
+			return err
+		}
+	}
+	return &causes.PlatformsRefusedError{Err: err}
+}

@@ -1,0 +1,64 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+)
+
+// addForeign adds the foreign layers that a manifest names, and returns them. It skips those that another
+// manifest names with another size.
+func (d *delivery) addForeign(root string, m parsedManifest) (all []*catalogv1.Descriptor) {
+	for _, f := range m.Foreign {
+		digest := f.GetDigest()
+		size, again := d.blobSizes[digest]
+		if again && size != f.GetSize() {
+			continue
+		}
+		if !again {
+			d.blobSizes[digest], d.rootOf[digest], d.foreign[digest] = f.GetSize(), root, true
+		}
+		all = append(all, f)
+	}
+	return all
+}
+
+// findForeign finds the foreign layers that neither the registry nor any source has. The image is shown
+// without them.
+func (d *delivery) findForeign(ctx context.Context) error {
+	d.absentForeign, d.older = map[string]bool{}, nil
+	for digest := range d.foreign {
+		if has, err := d.hasBlob(digest, d.repo, cmp.Or(d.other, d.repo)); err != nil || has {
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		if d.wrongSize[digest] {
+			d.absentForeign[digest] = true
+			continue
+		}
+		has, err := d.site.Source.Has(ctx, d.request(d.rootOf[digest], digest))
+		if err != nil && !errors.As(err, &d.older) {
+			return fmt.Errorf("foreign layer: %w", err)
+		}
+		d.absentForeign[digest] = !has
+	}
+	return nil
+}
+
+// leaveOutWrongForeign reports whether an error is about a foreign layer whose size at the sources differs
+// from the one in the manifest. The delivery continues without that layer.
+func (d *delivery) leaveOutWrongForeign(err error) bool {
+	var size *causes.SizeError
+	if !errors.As(err, &size) || !d.foreign[size.Blob] || d.wrongSize[size.Blob] {
+		return false
+	}
+	d.wrongSize[size.Blob] = true
+	return true
+}

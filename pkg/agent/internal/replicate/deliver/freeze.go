@@ -1,0 +1,147 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Freeze handles a tag that shows ours and that a freeze keeps from moving until a time.
+//
+// A person can have frozen groups follow a rollback. Then the tags that show its images go back to those from
+// before the rollout, all at once. Whatever was released since waits for the end of the freeze.
+func (dr *Deliverer) Freeze(
+	ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time,
+) error {
+	lead, err := dr.planReturn(ctx, raw)
+	switch {
+	case err != nil:
+		return err
+	case lead == nil:
+		return dr.keepFrozen(ctx, raw, ours, f, until)
+	}
+	dr.Refs.Park(lead.ref, refs.UntilThaw) // then it need not go back
+	if err := dr.CheckTurn(ctx, lead.rec); err != nil {
+		return err
+	}
+	together := func(other *catalogv1.Record, err error) error {
+		if err == nil || other == raw {
+			return err
+		}
+		return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(other), err)
+	}
+	rollout, with := dr.returningWith(lead.ref, lead.ours)
+	records := append([]*catalogv1.Record{raw}, with...)
+	for _, other := range records {
+		m, err := dr.planReturn(ctx, other)
+		if m != nil {
+			err = dr.holdAhead(ctx, other, m.rec)
+		}
+		if err != nil {
+			return together(other, err)
+		}
+	}
+	err = dr.moveSet(ctx, rollout, records, func(other *catalogv1.Record) (*move, error) {
+		m, err := dr.planReturn(ctx, other)
+		return m, together(other, err)
+	})
+	if err == nil {
+		dr.Queue.Add(queue.KeyOf(lead.ref)) // also if it went with another set, or the freeze has ended
+	}
+	return err
+}
+
+// keepFrozen leaves a tag as it is, and fetches the content that it should show after the freeze.
+func (dr *Deliverer) keepFrozen(
+	ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time,
+) error {
+	ref := catalog.RefOf(raw)
+	if err := dr.holdAhead(ctx, raw, dr.Desired.Project(raw)); err != nil {
+		return err
+	}
+	dr.Refs.Park(ref, refs.UntilThaw)
+	if !slices.Contains(dr.Desired.Catalog().Freezes(time.Now()), f) {
+		return causes.ErrChanged // it has ended or changed meanwhile, and the ref was not parked then
+	}
+	dr.Refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Held, Shows: ours,
+		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)})
+	dr.Queue.Later(queue.KeyOf(ref), max(time.Until(until), time.Second))
+	return nil
+}
+
+// holdAhead makes this registry hold the content of rec, which the tag of raw will show, unless it does already.
+func (dr *Deliverer) holdAhead(ctx context.Context, raw, rec *catalogv1.Record) error {
+	if rec.GetDeleted() {
+		return nil
+	}
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	if held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest); held || err != nil {
+		return err
+	}
+	return dr.fetchTarget(ctx, raw, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
+}
+
+// planReturn returns the move of a frozen tag that goes back, or nil if it stays. The tag never shows an image
+// that its record does not know, since only those can be requested from other sites. It never replaces what
+// somebody pushed here.
+func (dr *Deliverer) planReturn(ctx context.Context, raw *catalogv1.Record) (*move, error) {
+	ref, seenAt := catalog.RefOf(raw), time.Now()
+	if dr.Desired.Shadows(ref.Repository) || !dr.Desired.Keeps(ref) {
+		return nil, nil
+	}
+	ours, err := dr.Registry.Observe(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	st, err := dr.Refs.Stored(ref)
+	if err != nil {
+		return nil, err
+	}
+	before, back := dr.Desired.PastFreezes(raw, ours)
+	rec := dr.Desired.Project(raw)
+	known := before == "" || rec.GetTarget().GetDigest() == before || slices.Contains(rec.GetHistory(), before)
+	if !back || !known || !st.IsOwn(ours) {
+		return nil, nil
+	}
+	if err := dr.Node.CheckRecord(raw); err != nil {
+		return nil, err
+	}
+	m := dr.newMove(&catalogv1.Record{
+		Repository: ref.Repository, Tag: ref.Tag, Revision: raw.GetRevision(),
+		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, ours)}, Deleted: before == "",
+		PublishedAt: raw.GetPublishedAt(), MaxFreeze: raw.GetMaxFreeze(),
+	}, ours, seenAt)
+	m.returns = true
+	return m, nil
+}
+
+// returningWith returns the other records that a rollback names together with a tag that shows ours.
+func (dr *Deliverer) returningWith(ref catalog.Ref, ours string) (rollout string, with []*catalogv1.Record) {
+	snap, seen := dr.Desired.Catalog(), map[catalog.Ref]bool{ref: true}
+	for _, f := range snap.Freezes(time.Now()) {
+		for _, x := range f.GetExceptions() {
+			if !slices.ContainsFunc(x.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
+				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == ours
+			}) {
+				continue
+			}
+			rollout = x.GetRollout()
+			for _, r := range x.GetReturns() {
+				other := catalog.Ref{Repository: r.GetRepository(), Tag: r.GetTag()}
+				if rec, ok := snap.Get(other); ok && !seen[other] {
+					seen[other], with = true, append(with, rec)
+				}
+			}
+		}
+	}
+	return rollout, with
+}

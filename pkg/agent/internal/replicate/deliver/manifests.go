@@ -1,0 +1,164 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// maxManifestBytes bounds the Content of manifests that a delivery keeps in memory. The rest is read from the
+// cache when it is put.
+const maxManifestBytes = 1 << 20
+
+// gather reads all manifests under the record.
+func (d *delivery) gather(ctx context.Context) (err error) {
+	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanGather)
+	defer func() {
+		if err != nil || d.askedPeers.Load() || !d.holdOnly {
+			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+		}
+	}()
+	all := desired.Roots(d.rec)
+	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
+	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
+		found[i], err = d.gatherRoot(ctx, all[i])
+		if source.InvalidContent(err) {
+			errs[i], err = err, nil
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("gathering manifests: %w", err)
+	}
+	sizes := sizesIn(found)
+	for i, root := range all {
+		if errs[i] == nil {
+			errs[i] = d.add(root.GetDigest(), found[i], sizes)
+		}
+		if errs[i] != nil && !d.leaveOutReferrer(root.GetDigest(), errs[i]) {
+			return fmt.Errorf("gathering manifests: %w", errs[i])
+		}
+	}
+	return nil
+}
+
+// parsedManifest is a manifest with its parsed content. The manifest's own Content may be left out.
+type parsedManifest struct {
+	registry.Manifest
+	registry.Parsed
+	size int64
+}
+
+// gatherRoot reads the manifests under one root, children before parents.
+func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (found []parsedManifest, err error) {
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		return d.read(ctx, root.GetDigest(), digest)
+	}
+	done, err := d.site.Heavy.Take(ctx, root.GetSize())
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	err = d.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+		size := int64(len(m.Content))
+		if d.manifestBytes.Add(size) > maxManifestBytes {
+			d.manifestBytes.Add(-size)
+			m.Content = nil
+		}
+		p.Annotations = nil
+		found = append(found, parsedManifest{m, p, size})
+		return nil
+	})
+	return found, err
+}
+
+// read returns a manifest under a root.
+func (d *delivery) read(ctx context.Context, root, digest string) (registry.Manifest, error) {
+	m, err := d.site.Source.Manifest(ctx, d.request(root, digest))
+	if m.Fetched {
+		d.askedPeers.Store(true)
+	}
+	return m.Manifest, err
+}
+
+// manifest returns a gathered manifest with its Content.
+func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manifest, error) {
+	if m := d.manifests[digest]; m.Content != nil {
+		return m, nil
+	}
+	m, err := d.read(ctx, d.rootOf[digest], digest)
+	if err == nil && digests.Of(m.Content, digest) != digest {
+		err = fmt.Errorf("manifest %s: %w", digest, registry.ErrDigest)
+	}
+	return m, err
+}
+
+// add adds the manifests under a root to the delivery. It fails if one of them names a blob with a wrong
+// size.
+func (d *delivery) add(root string, found []parsedManifest, sizes map[string]int64) error {
+	for _, m := range found {
+		for _, b := range m.Blobs {
+			if size := sizes[b.GetDigest()]; size != b.GetSize() {
+				has := fmt.Sprintf("other manifests name it with %d", size)
+				return &causes.SizeError{Manifest: m.Digest, Blob: b.GetDigest(), Named: b.GetSize(), Has: has}
+			}
+		}
+	}
+	for _, m := range found {
+		rm := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
+		d.site.Registry.NoteSubject(d.ref.Repository, rm.Subject)
+		for _, c := range m.Children {
+			rm.Children = append(rm.Children, c.GetDigest())
+		}
+		for _, b := range m.Blobs {
+			if _, again := d.blobSizes[b.GetDigest()]; !again {
+				d.blobSizes[b.GetDigest()], d.rootOf[b.GetDigest()] = b.GetSize(), root
+			}
+			delete(d.foreign, b.GetDigest())
+		}
+		rm.Blobs = slices.Concat(m.Blobs, d.addForeign(root, m))
+		d.manifests[m.Digest], d.parsed[m.Digest], d.manifestSizes[m.Digest] = m.Manifest, rm, m.size
+		if d.rootOf[m.Digest] == "" {
+			d.rootOf[m.Digest] = root
+		}
+	}
+	return nil
+}
+
+// sizesIn returns the size of each blob that the manifests name. The first root is the image. Where manifests
+// disagree, the image decides, else most of the referrers, else the smaller size.
+func sizesIn(roots [][]parsedManifest) map[string]int64 {
+	sizes, votes := map[string]int64{}, map[string]map[int64]int{}
+	for i, root := range roots {
+		for _, m := range root {
+			for _, b := range m.Blobs {
+				digest, size := b.GetDigest(), b.GetSize()
+				if votes[digest] == nil {
+					votes[digest] = map[int64]int{}
+				}
+				if votes[digest][size]++; i == 0 {
+					votes[digest][size] = math.MaxInt32
+				}
+			}
+		}
+	}
+	for digest, of := range votes {
+		all := slices.Sorted(maps.Keys(of))
+		sizes[digest] = slices.MaxFunc(all, func(x, y int64) int { return cmp.Compare(of[x], of[y]) }) // the first of equals
+	}
+	return sizes
+}

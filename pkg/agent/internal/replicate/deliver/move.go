@@ -1,0 +1,172 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// move is one tag that is put or removed. Every change of a tag to a record is a move: alone or in a set,
+// forward or back.
+type move struct {
+	ref    catalog.Ref
+	rec    *catalogv1.Record // what the tag shows afterwards
+	ours   string            // the digest that it showed before
+	seenAt time.Time         // when it did
+	d      *delivery         // nil: the tag is removed
+	// returns means that rec is not the catalog's record, but what a frozen tag goes back to.
+	returns bool
+	back    bool  // it undoes a release: see classify
+	phase   phase // see classify
+}
+
+func (dr *Deliverer) newMove(rec *catalogv1.Record, ours string, seenAt time.Time) *move {
+	m := &move{ref: catalog.RefOf(rec), rec: rec, ours: ours, seenAt: seenAt}
+	if !rec.GetDeleted() {
+		m.d = newDelivery(dr, m.ref, rec, ours)
+	}
+	return m
+}
+
+// moveAlone carries out a move that waits for no other.
+func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) error {
+	if err := dr.apply(ctx, m, func(context.Context) error { return nil }); err != nil {
+		return err
+	}
+	return dr.finish(m, rollout)
+}
+
+// apply prepares a move, calls start, and changes the tag.
+func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Context) error) error {
+	if m.d != nil {
+		m.d.start, m.d.prove = start, dr.needsProof(m)
+		return m.d.carryOut(ctx)
+	}
+	if err := start(ctx); err != nil {
+		return err
+	}
+	return dr.traceRemoval(ctx, m.ref, m.rec, m.ours, func(ctx context.Context) error { return dr.removeTag(ctx, m) })
+}
+
+// finish stores and reports that a tag has moved. rollout is empty if no rollout moved it.
+func (dr *Deliverer) finish(m *move, rollout string) error {
+	digest := catalog.TagDigest(m.rec)
+	text := fmt.Sprintf("%s, revision %d", digest, m.rec.GetRevision())
+	switch {
+	case m.d == nil && rollout == "":
+		text = "deleted at headquarters"
+	case m.d == nil:
+		text = "taken back by rollout " + rollout
+	case m.returns:
+		text = fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
+		m.rec.Target.MediaType = m.d.manifests[digest].MediaType
+	case rollout != "":
+		text += ", by rollout " + rollout
+	}
+	if m.d == nil {
+		dr.Events.Normal("Removed", m.ref.String(), text)
+	} else {
+		if m.d.served {
+			dr.Events.Normal("Delivered", m.ref.String(), text)
+		}
+		dr.Counts.Delivered(m.seenAt)
+		dr.Refs.SetLacking(m.ref, digest, m.d.older)
+	}
+	if err := dr.noteServed(m); err != nil {
+		return err
+	}
+	if !m.returns {
+		return dr.Refs.Delivered(m.rec, m.seenAt)
+	}
+	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
+	return dr.Refs.Returned(m.rec, m.seenAt)
+}
+
+// checkTag reports whether a tag shows want already. Otherwise it returns causes.ErrChanged unless the tag still
+// shows ours. Another worker may have been faster, and then the set of this tag must not be put back.
+func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, ours, want string) (done bool, err error) {
+	now, err := dr.Registry.Observe(ctx, ref)
+	if err == nil && now != ours && now != want {
+		err = fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, now)
+	}
+	return err == nil && now == want, err
+}
+
+// putTag moves the tag, unless it changed since this delivery began.
+func (d *delivery) putTag(ctx context.Context) error {
+	dr, digest := d.site, d.rec.GetTarget().GetDigest()
+	if done, err := dr.checkTag(ctx, d.ref, d.ours, digest); done || err != nil {
+		return err
+	}
+	m, err := d.manifest(ctx, digest)
+	if err != nil {
+		return err
+	}
+	st, err := dr.Refs.Stored(d.ref)
+	if err != nil {
+		return err
+	}
+	before, back := dr.Desired.PastFreezes(d.rec, d.ours)
+	if f, _ := dr.Desired.Frozen(d.rec); f != nil && !(back && before == digest) && st.Base != digest {
+		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
+	}
+	if err := dr.Refs.Intend(d.rec, d.ours); err != nil {
+		return err
+	}
+	began := time.Now()
+	put := func() error { return dr.Registry.PutManifest(ctx, d.ref.Repository, d.ref.Tag, m) }
+	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
+		return err
+	}
+	dr.Registry.TagTime.Add(time.Since(began))
+	if d.inOrder {
+		d.keepNewestLast(ctx)
+	}
+	return dr.Store.MarkManifests(d.ref.Repository, store.Held, digest)
+}
+
+// removeTag deletes the tag of a move, unless it changed since the move was planned.
+func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
+	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
+	if time.Now().Before(dr.Desired.UndoUntil(m.rec)) && !dr.Desired.Catalog().Purged(m.ref.Repository, m.ours) {
+		if err := dr.holdForUndo(ctx, m); err != nil {
+			return err
+		}
+	}
+	if done, err := dr.checkTag(ctx, m.ref, m.ours, ""); done || err != nil {
+		return err
+	}
+	return dr.deleteTag(ctx, m.ref)
+}
+
+// deleteTag deletes a tag if it exists.
+func (dr *Deliverer) deleteTag(ctx context.Context, ref catalog.Ref) error {
+	if err := dr.Registry.DeleteTag(ctx, ref.Repository, ref.Tag); !errors.Is(err, registry.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// putBack undoes a move that was applied and not finished.
+func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
+	if m.ours == "" {
+		return dr.deleteTag(ctx, m.ref)
+	}
+	old, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.ours)
+	if err != nil {
+		return err
+	}
+	if err := dr.Refs.IntendBack(m.ref, m.ours); err != nil {
+		return err
+	}
+	return dr.Registry.PutManifest(ctx, m.ref.Repository, m.ref.Tag, old)
+}

@@ -1,0 +1,162 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// phase orders the tags of a release. An artifact is anything but a container image. A cluster may deploy it as soon as
+// its tag moves, so it comes after the images, and goes back before them.
+//
+// A move waits only for earlier phases, so no two moves wait for each other. A completed phase is never undone. Each
+// attempt finds out from the records and the registry what is left, so the order also holds after a restart.
+type phase int
+
+const (
+	artifactsBack phase = iota
+	images
+	artifactsForward
+)
+
+const (
+	// phasePoll is how often a move checks an earlier phase outside its set.
+	phasePoll = 2 * time.Second
+	// maxStep is how many refs a rollout can have.
+	maxStep = 256
+)
+
+// classify sets the direction and the phase of a move. After an error, it counts as that of an image.
+func (dr *Deliverer) classify(ctx context.Context, m *move) error {
+	m.phase, m.back = images, dr.goesBack(m)
+	digest := cmp.Or(catalog.TagDigest(m.rec), m.ours)
+	found, err := dr.Source.Manifest(ctx, transfer.Request{
+		Repository: m.ref.Repository, Tag: m.ref.Tag, Revision: m.rec.GetRevision(), Root: digest, Digest: digest,
+	})
+	if err != nil && m.d != nil { // a tag can be removed without its manifest
+		return fmt.Errorf("gathering manifests: %w", err)
+	}
+	parsed, _ := registry.ParseManifest(found.Manifest) // the delivery reports an invalid one
+	switch parsed.ArtifactType {
+	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
+	default:
+		if m.phase = artifactsForward; m.back {
+			m.phase = artifactsBack
+		}
+	}
+	return nil
+}
+
+// goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record, so a site
+// that was away recognizes it by what the tag showed earlier.
+func (dr *Deliverer) goesBack(m *move) bool {
+	if m.d == nil || m.returns {
+		return true
+	}
+	raw, _ := dr.Desired.Record(m.ref)
+	if id := desired.ChangedBy(raw); id != "" && id == desired.ReleaseFor(raw, dr.Config.Group).GetRollout() {
+		return false // an old digest may be promoted again
+	}
+	st, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
+	return desired.WithdrawnBy(raw, dr.Config.Group, m.ours) != "" || st.ShowedEarlier(catalog.TagDigest(m.rec))
+}
+
+// awaitsPhase reports whether the moves of one phase must wait for a ref outside their set, and queues them for later.
+// A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
+func (dr *Deliverer) awaitsPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) bool {
+	seen := map[catalog.Ref]bool{}
+	for _, raw := range set {
+		seen[catalog.RefOf(raw)] = true
+	}
+	for _, m := range moves {
+		if reason := dr.whyNotYet(ctx, m, seen); reason != "" {
+			dr.postpone(moves, reason)
+			return true
+		}
+	}
+	return false
+}
+
+func (dr *Deliverer) postpone(moves []*move, reason string) {
+	for _, m := range moves {
+		dr.Refs.Wait(m.ref, m.rec.GetRevision(), reason)
+		dr.Queue.Later(queue.KeyOf(m.ref), phasePoll)
+	}
+}
+
+// whyNotYet returns what a move waits for, or "". It skips the refs in seen, and adds those that it checks.
+func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Ref]bool) string {
+	if m.phase == artifactsBack || m.phase == images && !m.back || m.returns {
+		return ""
+	}
+	snap := dr.Desired.Catalog()
+	raw, _ := snap.Get(m.ref)
+	related, last := sameStep(snap, raw)
+	split := last > 0 && last == snap.Position().GetRevision() && last < dr.Node.Roster().Head
+	if split || !m.back && !desired.IsComplete(snap) {
+		return "its tag moves after the other records of its rollout have arrived"
+	}
+	own := len(related)
+	for _, r := range raw.GetReleases() {
+		if r.GetRollout() != "" && (!m.back || r.GetTarget().GetDigest() == m.ours) {
+			related = slices.AppendSeq(related, snap.InRollout(r.GetRollout()))
+		}
+	}
+	for i, other := range related {
+		ref := catalog.RefOf(other)
+		if seen[ref] {
+			continue
+		}
+		seen[ref] = true
+		// Neither a broken image of another release nor a tag that can't be deleted may block a fix for ever.
+		dispensable := i >= own || dr.Desired.Project(other).GetDeleted()
+		if !(dispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaited) && dr.movesBefore(ctx, other, m.phase) {
+			return "its tag moves after that of " + ref.String()
+		}
+	}
+	return ""
+}
+
+// sameStep returns the records that a rollout has changed at the same time as raw, and their last revision. They belong
+// together even if the rollout's releases were removed from them.
+func sameStep(snap *catalog.Snapshot, raw *catalogv1.Record) (step []*catalogv1.Record, last uint64) {
+	if desired.ChangedBy(raw) == "" {
+		return nil, 0
+	}
+	for rec := range snap.Since(max(raw.GetRevision(), maxStep) - maxStep) {
+		if rec.GetPublishedBy() == raw.GetPublishedBy() && proto.Equal(rec.GetPublishedAt(), raw.GetPublishedAt()) {
+			step, last = append(step, rec), rec.GetRevision()
+		} else if rec.GetRevision() > raw.GetRevision() {
+			break
+		}
+	}
+	return step, last
+}
+
+// movesBefore reports whether the tag of a record has yet to move in a phase before p.
+func (dr *Deliverer) movesBefore(ctx context.Context, raw *catalogv1.Record, p phase) bool {
+	ref, rec := catalog.RefOf(raw), dr.Desired.Project(raw)
+	st, err := dr.Refs.Stored(ref)
+	if err == nil && st.Base == catalog.TagDigest(rec) ||
+		catalog.Optional(rec) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
+		return false
+	}
+	m := dr.newMove(rec, st.Base, st.At)
+	if _ = dr.classify(ctx, m); m.phase >= p { // its own worker reports errors
+		return false
+	}
+	m, err = dr.planMove(ctx, raw)
+	return m != nil || err != nil
+}

@@ -1,0 +1,124 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// unlistedReferrers are referrers that were put into a registry that does not list them by itself. They are
+// added to the list of their subject together, because each change reads and writes the whole list.
+type unlistedReferrers struct {
+	mu sync.Mutex
+	by map[string][]string // digests, by subject
+}
+
+func (l *unlistedReferrers) add(subject, digest string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.by == nil {
+		l.by = map[string][]string{}
+	}
+	l.by[subject] = append(l.by[subject], digest)
+}
+
+func (l *unlistedReferrers) take() map[string][]string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	by := l.by
+	l.by = nil
+	return by
+}
+
+// putReferrer puts a referrer. If the registry does not list it by itself, listReferrers adds it to the list.
+func (d *delivery) putReferrer(ctx context.Context, digest string) error {
+	m, err := d.manifest(ctx, digest)
+	if err != nil {
+		return err
+	}
+	listed, err := d.site.Registry.PutReferrer(ctx, d.repo, m)
+	if err != nil {
+		return err
+	}
+	if err := d.site.Store.MarkManifests(d.repo, store.Held, digest); err != nil {
+		return err
+	}
+	if listed {
+		return d.site.Store.MarkManifests(d.repo, store.Listed, digest)
+	}
+	d.unlisted.add(d.parsed[digest].Subject, digest)
+	return nil
+}
+
+// listReferrers adds the referrers that were put to the lists of their subjects. If something else is in the
+// place of a list, it reports an event, and the image is delivered all the same.
+func (d *delivery) listReferrers(ctx context.Context) error {
+	for subject, digests := range d.unlisted.take() {
+		for len(digests) > 0 {
+			n, err := d.listSome(ctx, subject, digests)
+			if errors.Is(err, registry.ErrNoList) {
+				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), phrase.Count(len(digests), "referrer")+" can't be listed: ", err)
+				break
+			}
+			if err != nil {
+				return err
+			}
+			if err := d.site.Store.MarkManifests(d.repo, store.Listed, digests[:n]...); err != nil {
+				return err
+			}
+			digests = digests[n:]
+		}
+	}
+	return nil
+}
+
+// maxListedBytes bounds the bytes of the manifests that are listed together.
+const maxListedBytes = 8 << 20
+
+// listSome lists the first n referrers, as many as fit into memory together.
+func (d *delivery) listSome(ctx context.Context, subject string, digests []string) (n int, err error) {
+	var ms []registry.Manifest
+	for size := 0; n < len(digests) && size < maxListedBytes; n++ {
+		m, err := d.manifest(ctx, digests[n])
+		if err != nil {
+			return 0, err
+		}
+		ms = append(ms, m)
+		size += len(m.Content)
+	}
+	return n, d.site.Registry.EnterReferrers(ctx, d.repo, subject, ms...)
+}
+
+// leaveOutReferrer removes a referrer from the record that an earlier version published although it is
+// invalid. It reports whether the error is about one.
+func (d *delivery) leaveOutReferrer(root string, err error) bool {
+	i := slices.IndexFunc(d.rec.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
+	if i < 0 || root == d.rec.GetTarget().GetDigest() || !source.InvalidContent(err) {
+		return false
+	}
+	d.rec = proto.CloneOf(d.rec)
+	d.rec.Referrers = slices.Delete(d.rec.Referrers, i, i+1)
+	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", root, "error", err)
+	d.site.Events.Warning("ReferrerLeftOut", d.ref.String(),
+		fmt.Sprintf("referrer %s: %s", root, causes.Short(wording.Error(err))))
+	return true
+}
+
+// leaveOutWrongSize is leaveOutReferrer for an error about the size of a referrer's blob.
+func (d *delivery) leaveOutWrongSize(err error) bool {
+	var size *causes.SizeError
+	return errors.As(err, &size) && d.leaveOutReferrer(d.rootOf[size.Blob], err)
+}

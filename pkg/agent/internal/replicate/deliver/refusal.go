@@ -1,0 +1,66 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// needsProof reports whether the registry must serve the image of a move before its tag changes. That holds for all
+// that a rollout changes, forward or back, also at a site that learns of it after its end.
+func (dr *Deliverer) needsProof(m *move) bool {
+	if !dr.Registry.RulesCount(m.ref) || m.ours == m.rec.GetTarget().GetDigest() {
+		return false
+	}
+	raw, _ := dr.Desired.Record(m.ref)
+	return m.returns || len(raw.GetReleases()) > 0 || desired.ChangedBy(raw) != ""
+}
+
+// proveServed puts the image into its repository without a tag, and returns an error unless a client can pull it from
+// there. Only that repository can tell, since rules, signatures and allowed vulnerabilities belong to its project.
+func (d *delivery) proveServed(ctx context.Context) error {
+	reg, digest := d.site.Registry, d.rec.GetTarget().GetDigest()
+	if err := d.putByDigest(ctx, digest); err != nil {
+		return err
+	}
+	err := reg.CheckPull(ctx, d.ref, digest, digest)
+	if !errors.Is(err, registry.ErrPullRule) {
+		return err
+	}
+	refused := reg.HandleRefusal(ctx, d.ref, digest, err)
+	refused.Waits, refused.Next = true, digest
+	return refused
+}
+
+// putByDigest puts a manifest without a tag. A move that waits for its proof puts none twice, since Harbor may start
+// a new scan at each put.
+func (d *delivery) putByDigest(ctx context.Context, digest string) error {
+	there := false
+	if d.prove {
+		err := d.site.Registry.Client.CheckPull(ctx, d.repo, digest)
+		there = err == nil || errors.Is(err, registry.ErrPullRule)
+	}
+	if !there {
+		m, err := d.manifest(ctx, digest)
+		if err != nil {
+			return err
+		}
+		d.wrote.Store(true)
+		if err := d.site.Registry.PutManifest(ctx, d.repo, digest, m); err != nil {
+			return err
+		}
+	}
+	return d.site.Store.MarkManifests(d.repo, store.Held, digest)
+}
+
+// noteServed stores whether the registry was seen to serve a tag that has moved. If not, the ref stays pending.
+func (dr *Deliverer) noteServed(m *move) error {
+	if m.d == nil || m.d.served || m.returns { // a tag that returns stays pending in any case
+		return dr.Refs.ClearUnserved(m.ref)
+	}
+	return dr.Refs.SetUnserved(m.ref, m.rec.GetRevision(), catalog.TagDigest(m.rec), nil)
+}

@@ -1,0 +1,136 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// MoveWithRollout moves a tag that shows ours together with the other tags of the rollout that moves it, or lets
+// it wait for them. It returns false if the tag moves alone, and can move now. Content that arrives puts waiting refs
+// into the queue.
+func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error) {
+	rollout, back := desired.RolloutOf(raw, dr.Config.Group, ours)
+	if !back && !dr.Desired.Project(raw).GetDeleted() && dr.awaitsTakenOver(raw, rollout) {
+		return true, nil
+	}
+	with := dr.movingWith(raw, rollout, back)
+	if len(with) == 0 {
+		if len(raw.GetReleases()) == 0 && desired.ChangedBy(raw) == "" {
+			return false, nil
+		}
+		m := dr.newMove(dr.Desired.Project(raw), ours, time.Now())
+		err := dr.classify(ctx, m)
+		return err == nil && dr.awaitsPhase(ctx, []*move{m}, []*catalogv1.Record{raw}), err
+	}
+	ref := catalog.RefOf(raw)
+	if !dr.canMove(raw) {
+		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(raw)) {
+			return true, err
+		}
+	}
+	for _, o := range with {
+		if !dr.canMove(o) {
+			dr.Refs.Wait(ref, raw.GetRevision(), "its content is here; its tag moves together with "+
+				catalog.RefOf(o).String()+", whose content is not here yet")
+			return true, nil
+		}
+	}
+	for _, o := range with {
+		if f, until := dr.Desired.Frozen(o); f != nil {
+			return true, dr.keepFrozen(ctx, raw, ours, f, until)
+		}
+	}
+	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{raw}, with...),
+		func(raw *catalogv1.Record) (*move, error) { return dr.planMove(ctx, raw) })
+}
+
+// canMove reports whether the image that a tag should show is here. The record's other images may still be missing,
+// such as a staged push that came after the rollout.
+func (dr *Deliverer) canMove(raw *catalogv1.Record) bool {
+	repo, digest := raw.GetRepository(), catalog.TagDigest(dr.Desired.Project(raw))
+	return digest == "" || dr.Refs.HasAhead(raw) || dr.holdsAll(repo, digest)
+}
+
+// planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this
+// registry: that one is reconciled alone.
+func (dr *Deliverer) planMove(ctx context.Context, raw *catalogv1.Record) (*move, error) {
+	ref, rec, seenAt := catalog.RefOf(raw), dr.Desired.Project(raw), time.Now()
+	if now, _ := dr.Desired.Record(ref); now.GetRevision() != raw.GetRevision() {
+		return nil, causes.ErrChanged
+	}
+	if err := dr.Node.CheckRecord(raw); err != nil {
+		return nil, fmt.Errorf("%s moves together with other refs: %w", ref, err)
+	}
+	st, err := dr.Refs.Stored(ref)
+	if err != nil {
+		return nil, err
+	}
+	ours, err := dr.Registry.Observe(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	action := reconcile.Merge(dr.MergeInput(ref, rec, st, ours)).Action
+	if action == reconcile.Remove || action == reconcile.Deliver && ours != catalog.TagDigest(rec) {
+		return dr.newMove(rec, ours, seenAt), nil
+	}
+	return nil, nil
+}
+
+// movingWith returns the other records that a rollout moves at this group: those that it released, or with
+// back those that it withdrew.
+func (dr *Deliverer) movingWith(raw *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
+	if rollout == "" {
+		return nil
+	}
+	var out []*catalogv1.Record
+	snap := dr.Desired.Catalog()
+	for rec := range snap.InRollout(rollout) {
+		ref := catalog.RefOf(rec)
+		if catalog.Optional(rec) || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
+			continue
+		}
+		released := desired.ReleaseFor(rec, dr.Config.Group)
+		moves := released.GetRollout() == rollout && released.GetTarget() != nil
+		if back {
+			moves = desired.IsWithdrawn(rec, rollout, dr.Config.Group)
+		}
+		if moves {
+			out = append(out, rec)
+		}
+	}
+	return out
+}
+
+// maxAwaited is how many failures of a ref end the wait of awaitsTakenOver.
+const maxAwaited = 5
+
+// awaitsTakenOver reports whether a tag has to wait for a ref of its rollout that a later one has taken over, and whose
+// content is not here yet. Else a site that missed both would show, until then, a set that nobody has released.
+func (dr *Deliverer) awaitsTakenOver(raw *catalogv1.Record, rollout string) bool {
+	if rollout == "" {
+		return false
+	}
+	snap := dr.Desired.Catalog()
+	for rec := range snap.InRollout(rollout) {
+		other := catalog.RefOf(rec)
+		if !desired.TakenOver(rec, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(rec) {
+			continue
+		}
+		if f, _ := dr.Desired.Frozen(rec); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
+			continue
+		}
+		dr.Refs.Wait(catalog.RefOf(raw), raw.GetRevision(),
+			"its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
+		return true
+	}
+	return false
+}

@@ -1,0 +1,207 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// moveSets lets one set of refs move at a time.
+//
+// Refs that one rollout released to this group, or withdraws from it, move together. Once the content of all of
+// them is here and each is prepared, their tags are put or removed at the same time. If one fails, the others are
+// put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other refs
+// move without them. A set with both images and artifacts does that once for each phase.
+type moveSets struct {
+	turn   wait.Lock
+	failed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
+}
+
+// maxMovesFailed bounds failed.
+const maxMovesFailed = 256
+
+// moveSet moves the tags of some records together. The caller works on the first record. plan returns the move
+// that a record needs now, or nil.
+//
+// No set waits for the link while it has the turn. If content turns out to be missing, it is fetched afterwards, and
+// the set is tried again.
+func (dr *Deliverer) moveSet(
+	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
+) error {
+	set, err := dr.moveInTurn(queue.WithoutLink(ctx), rollout, records, plan)
+	if !errors.Is(err, causes.ErrNoPlace) {
+		return err
+	}
+	return dr.Refs.WhileKept(ctx, records[0], true, func(ctx context.Context) error {
+		for _, m := range set {
+			if err := dr.prepare(ctx, m); err != nil {
+				return err
+			}
+		}
+		return causes.ErrChanged
+	})
+}
+
+// moveInTurn is one attempt of moveSet. It returns the moves that it has planned.
+func (dr *Deliverer) moveInTurn(
+	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
+) (set []*move, err error) {
+	if err := dr.sets.turn.Lock(ctx); err != nil {
+		return nil, err
+	}
+	defer dr.sets.turn.Unlock()
+	for _, raw := range records {
+		m, err := plan(raw)
+		if err != nil {
+			return nil, err
+		}
+		if m != nil {
+			set = append(set, m)
+		}
+	}
+	if err := wait.Each(ctx, len(set), func(ctx context.Context, i int) error { return dr.classify(ctx, set[i]) }); err != nil {
+		return set, err
+	}
+	slices.SortFunc(set, func(x, y *move) int { return cmp.Or(cmp.Compare(x.phase, y.phase), x.ref.Compare(y.ref)) })
+	return set, dr.applyPhases(ctx, rollout, records, set)
+}
+
+// FinishMove stores that a record is delivered, if the agent has put its tag and then ended or got no answer. It takes
+// the turn, since a set that is still moving may put the tag back.
+func (dr *Deliverer) FinishMove(ctx context.Context, rec *catalogv1.Record) error {
+	if err := dr.sets.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer dr.sets.turn.Unlock()
+	ref, since := catalog.RefOf(rec), time.Now()
+	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
+		return err
+	}
+	if shown, err := dr.Registry.Observe(ctx, ref); err != nil || shown != catalog.TagDigest(rec) {
+		return cmp.Or(err, causes.ErrChanged)
+	}
+	return dr.Refs.Delivered(rec, since)
+}
+
+// applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
+func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
+	ref, done := catalog.RefOf(records[0]), false
+	for len(set) > 0 {
+		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
+		later := set[len(now):]
+		if dr.awaitsPhase(ctx, now, records) {
+			dr.postpone(later, "its tag moves after that of "+now[0].ref.String())
+			return outcome
+		}
+		if err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
+			return errorFor(ref, later[i], dr.prepare(ctx, later[i]))
+		}); err != nil {
+			return err
+		}
+		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, now)
+		if err != nil && done {
+			return outcome // the ref that failed is queued, and reports that itself
+		} else if err != nil {
+			return err
+		}
+		for _, m := range moved {
+			if err := dr.finish(m, rollout); err != nil {
+				return err
+			}
+			done = done || m.ref == ref
+		}
+		set, outcome = later, cmp.Or(outcome, unsupported)
+	}
+	delete(dr.sets.failed, rollout)
+	return outcome
+}
+
+// prepare does all of a move but the change of its tag.
+func (dr *Deliverer) prepare(ctx context.Context, m *move) error {
+	stop := func(context.Context) error { return causes.ErrChanged }
+	if err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt), stop); !errors.Is(err, causes.ErrChanged) {
+		return err
+	}
+	return nil
+}
+
+// errorFor returns the error of a move as that of a ref of its set.
+func errorFor(ref catalog.Ref, m *move, err error) error {
+	if err == nil || m.ref == ref {
+		return err
+	}
+	return fmt.Errorf("its tag moves together with %s: %w", m.ref, err)
+}
+
+// applyAll moves a set of tags, and returns those that moved. When one fails, it puts the others back. The one that
+// failed last time goes first, so that a registry that refuses one tag for good does not show the others for a moment
+// at each attempt. unsupported is the registry's error if it can't remove the tag of ref itself.
+func (dr *Deliverer) applyAll(
+	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
+) (moved []*move, unsupported, err error) {
+	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.failed[rollout] })
+	line := newStartLine(len(set), first)
+	errs := make([]error, len(set))
+	var moving sync.WaitGroup
+	for i, m := range set {
+		moving.Go(func() {
+			errs[i] = line.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
+		})
+	}
+	moving.Wait()
+	failed := -1
+	for i, m := range set {
+		switch {
+		case errs[i] == nil:
+			moved = append(moved, m)
+		case m.d == nil && errors.Is(errs[i], registry.ErrUnsupported):
+			if m.ref == ref {
+				unsupported = errs[i]
+			}
+		case failed < 0 || errors.Is(errs[failed], errNotStarted):
+			failed = i
+		}
+	}
+	if failed < 0 {
+		return moved, unsupported, nil
+	}
+	if dr.sets.failed == nil || len(dr.sets.failed) > maxMovesFailed {
+		dr.sets.failed = map[string]catalog.Ref{}
+	}
+	m, err := set[failed], errs[failed]
+	dr.sets.failed[rollout] = m.ref
+	dr.putBackAll(ctx, moved)
+	if m.ref != ref {
+		dr.Queue.Add(queue.KeyOf(m.ref))
+	}
+	return nil, nil, errorFor(ref, m, err)
+}
+
+// putBackAll makes moved tags show again what they showed before. A tag for which that fails stays as it is
+// until the whole set is delivered.
+func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), member.ProposeTimeout) // also when the agent stops
+	defer cancel()
+	for _, m := range slices.Backward(set) {
+		if err := dr.putBack(ctx, m); err != nil {
+			dr.Logger.Warn("putting back a tag failed; another ref of its rollout could not move",
+				"ref", m.ref.String(), "digest", m.ours, "error", err)
+			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
+			continue
+		}
+		dr.Refs.Wait(m.ref, m.rec.GetRevision(), "put back: another ref that moves together with it failed")
+	}
+}

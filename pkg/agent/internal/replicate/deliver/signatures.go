@@ -1,0 +1,180 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Harbor deletes the signatures of an image together with it. Referrers are part of the image's record and of its
+// hold. A signature with a tag has its own record, and its own hold for as long as its image has one.
+
+// signaturesOf returns the records of the signatures with tags of an image and of its parts.
+func (dr *Deliverer) signaturesOf(repo string, t catalog.Target) []*catalogv1.Record {
+	image := t.Descriptor.GetDigest()
+	manifests := append(dr.Refs.Children(image), image)
+	for _, r := range t.Referrers {
+		manifests = append(manifests, r.GetDigest())
+	}
+	return desired.Signatures(dr.Desired.Catalog(), repo, manifests...)
+}
+
+// queueSignatures has the signatures of a held image held, too. One that can't be held does not delay the image.
+func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
+	for _, raw := range dr.signaturesOf(repo, t) {
+		if digest := catalog.TagDigest(raw); digest != "" && !dr.holdsAll(repo, digest) {
+			dr.Queue.Add(queue.KeyOf(catalog.RefOf(raw)))
+		}
+	}
+}
+
+// holdsAll reports whether an image is held with everything under it, as far as the store knows.
+func (dr *Deliverer) holdsAll(repo, digest string) bool {
+	held, _ := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
+	return held
+}
+
+// SignsHeld reports whether a record is a signature of an image that this site holds, and still needs to.
+func (dr *Deliverer) SignsHeld(raw *catalogv1.Record) (bool, error) {
+	repo := raw.GetRepository()
+	if catalog.SignedDigest(raw.GetTag()) == "" || catalog.TagDigest(raw) == "" || !dr.Registry.HasHolds(repo) {
+		return false, nil
+	}
+	images, err := dr.Refs.HeldImagesOf(dr.Desired.Catalog(), raw)
+	return slices.ContainsFunc(images, func(image string) bool {
+		held, _ := dr.Registry.HasHold(repo, image)
+		return held
+	}), err
+}
+
+// holdSignature holds the content of a record if that signs a held image. An expired one is not fetched.
+func (dr *Deliverer) holdSignature(ctx context.Context, raw *catalogv1.Record) error {
+	repo, digest := raw.GetRepository(), catalog.TagDigest(raw)
+	if signs, err := dr.SignsHeld(raw); !signs || err != nil || dr.holdsAll(repo, digest) {
+		return err
+	}
+	if catalog.Optional(raw) {
+		return dr.Registry.Hold(ctx, repo, digest)
+	}
+	err := dr.Node.CheckRecord(raw)
+	if err == nil {
+		err = dr.HoldContent(ctx, raw)
+	}
+	if err == nil { // an attestation may be signed itself
+		dr.queueSignatures(repo, catalog.Target{Descriptor: raw.GetTarget(), Referrers: raw.GetReferrers()})
+	}
+	return err
+}
+
+// holdForUndo holds the image of a tag that is about to be removed, and the signatures that the registry has of it.
+func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
+	repo := m.ref.Repository
+	if err := dr.Registry.Hold(ctx, repo, m.ours); err != nil {
+		return err
+	}
+	image := catalog.Target{Descriptor: &catalogv1.Descriptor{Digest: m.ours}, Referrers: m.rec.GetReferrers()}
+	for _, raw := range dr.signaturesOf(repo, image) {
+		if err := dr.Registry.Hold(ctx, repo, catalog.TagDigest(raw)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// forgetLostReferrers forgets the referrers that the registry no longer lists, before a tag moves to their image.
+// Nothing else shows their loss, since the registry accepts an image without them.
+func (d *delivery) forgetLostReferrers(ctx context.Context) error {
+	if d.holdOnly || d.ours == d.rec.GetTarget().GetDigest() {
+		return nil
+	}
+	known := map[string][]string{} // by subject
+	for digest, m := range d.parsed {
+		if has, _ := d.site.Store.MayHold(d.repo, digest); has && m.Subject != "" {
+			known[m.Subject] = append(known[m.Subject], digest)
+		}
+	}
+	for subject, digests := range known {
+		listed, err := d.site.Registry.Referrers(ctx, d.repo, subject)
+		if errors.Is(err, registry.ErrUnavailable) {
+			return err
+		}
+		for _, r := range listed { // what can't be listed is put again
+			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
+		}
+		if err := d.site.Store.Forget(d.repo, digests...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreSignatures puts the missing tags of an image's signatures before a tag moves to it, whatever the settings for
+// drift say.
+func (d *delivery) restoreSignatures(ctx context.Context) error {
+	if d.ours == d.rec.GetTarget().GetDigest() {
+		return nil
+	}
+	dr := d.site
+	image, _ := dr.Desired.Record(d.ref)
+	for _, raw := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
+		ref := catalog.RefOf(raw)
+		if ref == d.ref || slices.Contains(d.signs, ref) { // tags can form a cycle
+			continue
+		}
+		if err := d.restoreSignature(ctx, raw, desired.HoldsContent(image)); err != nil {
+			return &causes.SignatureError{Ref: ref, Err: err}
+		}
+	}
+	return nil
+}
+
+// restoreSignature delivers a signature whose tag is missing. The first delivery of a signature is left to its own
+// worker, unless the image is released: a push must not wait for a signature of a lower priority.
+func (d *delivery) restoreSignature(ctx context.Context, raw *catalogv1.Record, released bool) error {
+	dr, ref, rec := d.site, catalog.RefOf(raw), d.site.Desired.Project(raw)
+	st, err := dr.Refs.Stored(ref)
+	if err != nil || rec.GetDeleted() {
+		return err
+	}
+	digest := rec.GetTarget().GetDigest()
+	if freeze, _ := dr.Desired.Frozen(raw); freeze != nil && st.Base != digest {
+		return nil
+	}
+	had := st.Base != "" || st.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
+	wanted := (had || released) && !catalog.Optional(rec) && dr.Desired.Keeps(ref)
+	if !wanted && !dr.holdsAll(ref.Repository, digest) {
+		return nil
+	}
+	seenAt := time.Now()
+	if _, err := dr.Registry.Resolve(ctx, ref.Repository, ref.Tag); errors.Is(err, registry.ErrPullRule) {
+		return nil // it is there
+	} else if !errors.Is(err, registry.ErrNotFound) {
+		return err
+	}
+	if err := dr.Node.CheckRecord(raw); err != nil {
+		return err
+	}
+	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
+	m := dr.newMove(rec, "", seenAt)
+	m.d.signs = append(slices.Clone(d.signs), d.ref)
+	err = dr.apply(ctx, m, func(context.Context) error {
+		if now, _ := dr.Desired.Record(ref); now.GetRevision() != raw.GetRevision() {
+			return causes.ErrChanged
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return dr.finish(m, "")
+}

@@ -1,0 +1,127 @@
+package deliver
+
+import (
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Ways in which a blob came into a repository.
+const (
+	howMounted = "mounted" // from another repository of the same registry
+	howFetched = "fetched" // from other sites, or from the spool
+	howPresent = "present" // the registry had it
+)
+
+// traceRemoval runs do, which deletes a tag, in a span.
+func (dr *Deliverer) traceRemoval(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, do func(context.Context) error,
+) error {
+	if dr.Tracer.Tracer == nil {
+		return do(ctx)
+	}
+	raw, _ := dr.Desired.Record(ref)
+	from := tracing.From{Parent: telemetry.TraceCause(raw, rec, dr.Config.Group, ours)}
+	ctx, span := dr.Tracer.StartFrom(ctx, telemetry.SpanRemove, from)
+	telemetry.DescribeRecord(span, ref, rec)
+	span.Text(tracing.Digest, ours)
+	err := do(ctx)
+	dr.Tracer.EndSpan(ctx, span, ref, err)
+	return err
+}
+
+// traceDelivery starts the span of a delivery. Its parent is the publish that caused it. A repair of content
+// that the registry lost gets its own trace with a link to the publish.
+func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
+	if dr.Tracer.Tracer == nil {
+		return ctx, nil
+	}
+	from, name := tracing.From{Parent: d.rec.GetTraceparent()}, telemetry.SpanDeliver
+	if d.holdOnly {
+		name = telemetry.SpanHold
+	} else {
+		raw, _ := dr.Desired.Record(d.ref)
+		from.Parent = telemetry.TraceCause(raw, d.rec, dr.Config.Group, d.ours)
+	}
+	if dr.hadBefore(d) {
+		from, name = tracing.From{Link: d.rec.GetTraceparent(), Anew: true}, telemetry.SpanRepair
+	}
+	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
+	telemetry.DescribeRecord(span, d.ref, d.rec)
+	span.Number(tracing.Attempt, int64(dr.Queue.Failures(queue.KeyOf(d.ref)))+1)
+	return ctx, span
+}
+
+// hadBefore reports whether this registry showed, or held, the target of a delivery before.
+func (dr *Deliverer) hadBefore(d *delivery) bool {
+	digest := d.rec.GetTarget().GetDigest()
+	if d.holdOnly {
+		held, err := dr.Registry.HasHoldIn(dr.Registry.PlaceOf(d.ref.Repository, digest), d.ref.Repository, digest)
+		return err == nil && held
+	}
+	st, err := dr.Refs.Stored(d.ref)
+	return err == nil && st.Base == digest &&
+		st.In(dr.Desired.Catalog()).BaseRevision == d.rec.GetRevision()
+}
+
+// endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
+// checked with each change of their record.
+func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) {
+	if d.holdOnly && err == nil && !d.askedPeers.Load() && !d.wrote.Load() {
+		return
+	}
+	span.Number(tracing.Present, max(0, d.present))
+	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+}
+
+// traceBlob is pushBlob in a span.
+func (d *delivery) traceBlob(ctx context.Context, s reconcile.Step) error {
+	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanBlob)
+	err := d.asSizeError(s.Digest, d.pushBlob(ctx, s, span))
+	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+	return err
+}
+
+// describeBlob adds to a span how a blob came into the repository, and how many bytes each site sent.
+func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched bool, sent map[string]int64) {
+	if !span.Recorded() {
+		return
+	}
+	span.Text(tracing.Blob, req.Digest)
+	span.Number(tracing.Size, req.Size)
+	switch {
+	case mounted:
+		span.Text(tracing.How, howMounted)
+		return
+	case !fetched:
+		span.Text(tracing.How, howPresent)
+		return
+	}
+	span.Text(tracing.How, howFetched)
+	sites := refs.BySize(sent)
+	counts := make([]int64, len(sites))
+	for i, s := range sites {
+		counts[i] = sent[s]
+	}
+	span.Texts(tracing.Sources, sites)
+	span.Numbers(tracing.Bytes, counts)
+}
+
+// contentTrace returns the traceparent of the newest release of a digest, else that of the publish.
+func contentTrace(raw *catalogv1.Record, digest string) string {
+	for _, r := range slices.Backward(raw.GetReleases()) {
+		if r.GetTarget().GetDigest() == digest {
+			return r.GetTraceparent()
+		}
+	}
+	return raw.GetTraceparent()
+}

@@ -1,0 +1,125 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// In shadow mode a registry has no marker. If its newest push is gone, its tags look the same after a deletion
+// and after the restore of a backup. But only a deletion sends a notification, and leaves content behind.
+
+// maxOtherTags is the largest number of unpublished tags that are read to decide about one missing tag.
+const maxOtherTags = 1000
+
+// NoteDeleted notes the notification of a deletion.
+func (h *History) NoteDeleted(ev registry.Event) {
+	key := ev.Repository + ":" + ev.Tag
+	if ev.Tag == "" {
+		key = ev.Repository + "@" + ev.Digest
+	}
+	h.deleted.Add(key, refs.Push{Digest: ev.Digest, At: time.Now()})
+}
+
+// DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
+// A notification without a digest counts only if the registry is known to have shown the image.
+func (h *History) DeletionReported(rec *catalogv1.Record, shown bool) bool {
+	ref, digest := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
+	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
+		d, _ := h.deleted.Peek(key)
+		if (d.Digest == digest || d.Digest == "" && shown) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
+			return true
+		}
+	}
+	return false
+}
+
+// LeftContent reports whether the registry has lost the tag of a record, and still has content that came with it:
+// the manifest, or else all blobs. A backup from before the push would lack what no other image of the repository has.
+func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+	repo, target := rec.GetRepository(), rec.GetTarget()
+	content, known := h.cachedContent(ctx, target)
+	if !known {
+		return false, nil
+	}
+	if _, err := h.Registry.Resolve(ctx, repo, target.GetDigest()); err == nil {
+		return h.onlyTag(ctx, rec)
+	}
+	for _, m := range content.Manifests {
+		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
+			return false, err
+		}
+	}
+	own := map[string]bool{}
+	for _, b := range content.Blobs {
+		if _, err := h.Registry.StatBlob(ctx, repo, b.GetDigest()); errors.Is(err, registry.ErrNotFound) {
+			return false, nil
+		} else if err != nil {
+			return false, err
+		}
+		own[b.GetDigest()] = true
+	}
+	for other := range h.Desired.Catalog().Repository(repo) {
+		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
+			if digest == target.GetDigest() {
+				continue
+			}
+			shared, _ := h.cachedContent(ctx, &catalogv1.Descriptor{Digest: digest})
+			for _, b := range shared.Blobs {
+				delete(own, b.GetDigest())
+			}
+		}
+	}
+	return len(own) > 0, nil
+}
+
+// onlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
+func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	published := map[string]bool{}
+	for other := range h.Desired.Catalog().Repository(repo) {
+		published[other.GetTag()] = true
+		shows := other.GetTag() != rec.GetTag() && other.GetTarget().GetDigest() == digest
+		if shows || slices.Contains(other.GetHistory(), digest) {
+			return false, nil
+		}
+	}
+	asked := 0
+	for tag, err := range h.Registry.Tags(ctx, repo) {
+		if errors.Is(err, registry.ErrNotFound) {
+			break // no tag is left
+		}
+		if err != nil {
+			return false, err
+		}
+		if published[tag] {
+			continue
+		}
+		if asked++; asked > maxOtherTags {
+			return false, nil
+		}
+		shown, err := h.Registry.Resolve(ctx, repo, tag)
+		if err != nil && !errors.Is(err, registry.ErrNotFound) || shown.GetDigest() == digest {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// cachedContent returns everything under a manifest, if the store has all manifests.
+func (h *History) cachedContent(ctx context.Context, root *catalogv1.Descriptor) (registry.Closure, bool) {
+	c, err := registry.PlatformSelector{}.Survey(ctx, func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := h.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	}, root)
+	return c, err == nil
+}

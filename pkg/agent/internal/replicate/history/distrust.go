@@ -1,0 +1,61 @@
+package history
+
+import (
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// DistrustKey is the key in the store of a Distrust.
+const DistrustKey = "distrust"
+
+// Distrust has the time of the last loss of the registry. What it shows since then counts only for tags that
+// this site has seen or put there later.
+type Distrust struct {
+	At time.Time
+	// Swept: all tags of the registry were read since. Only versions before baseline.go wrote it.
+	Swept bool
+	// Losses is how often the registry was lost.
+	Losses int `json:",omitempty"`
+}
+
+// setDistrust stores that the registry was lost.
+func (h *History) setDistrust(d Distrust) error {
+	if err := h.Refs.Backdate(d.At); err != nil {
+		return err
+	}
+	h.marker.mu.Lock()
+	defer h.marker.mu.Unlock()
+	if err := h.Store.WriteValue(DistrustKey, d); err != nil {
+		return err
+	}
+	h.marker.distrust = d
+	return nil
+}
+
+// DistrustNow returns when the registry was last lost.
+func (h *History) DistrustNow() Distrust {
+	h.marker.mu.Lock()
+	defer h.marker.mu.Unlock()
+	return h.marker.distrust
+}
+
+// Distrusted reports whether the digest that the registry shows for a ref says nothing, since the registry
+// was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
+// what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
+// a push nor the intent to put it proves that it was there.
+func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool {
+	d, last := h.DistrustNow(), h.Refs.LastPush(ref)
+	switch {
+	case d.At.IsZero():
+		return false
+	case st.Known && ours == "":
+		return !st.At.After(d.At) || st.Intent != ""
+	case last.At.After(d.At), st.Known && ours != "" && last.Digest == ours && last.At.After(st.At):
+		return false
+	case st.Known:
+		return !st.At.After(d.At)
+	}
+	return !h.HasBaseline(ref.Repository)
+}

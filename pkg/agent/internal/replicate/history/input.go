@@ -1,0 +1,48 @@
+package history
+
+import (
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// MergeInput returns what this site knows of a ref, for the three-way merge.
+func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input {
+	snap := h.Desired.Catalog()
+	set := snap.Settings()
+	pushed := h.Refs.LastPush(ref).TimeOf(ours)
+	now := st.In(snap).Unpruned(snap, rec)
+	in := reconcile.Input{
+		Place: reconcile.Below, Ours: reconcile.Side{Known: true, Digest: ours},
+		Base: reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base}, BaseRevision: now.BaseRevision,
+		Intent: st.Intent, IntentRevision: now.IntentRevision, Theirs: rec,
+		Drift:    reconcile.Drift{Changed: set.GetDrift().GetChanged(), Deleted: set.GetDrift().GetDeleted()},
+		PushedAt: pushed, TheirsSeen: h.Refs.SeenAt(rec), ClockBound: causes.MaxClockDifference,
+		Own: rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
+	}
+	if h.Config.Headquarters() {
+		in.Place = reconcile.Headquarters
+		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
+		in.Deletes = set.GetPublish().GetDeletes()
+		in.TheirsShown = h.Refs.WasShown(rec)
+		in.Existing = h.isOld(ref, rec, st, ours)
+	}
+	return in
+}
+
+// PushedHere reports whether this registry shows a record because it was pushed there. If the registry was
+// lost since, this site has delivered it.
+func (h *History) PushedHere(rec *catalogv1.Record) bool {
+	if rec.GetOrigin() != h.Config.Site && !h.Desired.SharesWith(rec.GetOrigin()) {
+		return false
+	}
+	since := rec.GetPublishedAt().AsTime()
+	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(since) {
+		since = seen
+	}
+	return !since.Before(h.DistrustNow().At)
+}

@@ -1,0 +1,229 @@
+package keeper
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// errPaused means that nothing is done for a ref now, and that it comes back into the queue by itself.
+var errPaused = errors.New("the ref waits for the registry")
+
+// reconcileTag compares a tag in the catalog, in the registry and in this site's store, and does what follows
+// from the difference.
+func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Cause) error {
+	f, err := k.recall(ref, why)
+	if err != nil {
+		return err
+	}
+	ours, refusal, err := k.Registry.Look(ctx, ref)
+	if err != nil {
+		return k.leaveUnread(f, err)
+	}
+	k.gather(f, ours)
+	k.Announced.NoteShown(f.key, ours, f.since)
+	if err := k.checkServed(ctx, f, refusal); err != nil {
+		return err
+	}
+	return k.decideAndAct(ctx, f)
+}
+
+// decideAndAct takes the next step for a ref.
+func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
+	d, err := k.decide(ctx, f)
+	if d.Withdraw { // also if a question failed, since the tag is back in any case
+		err = cmp.Or(k.Publisher.WithdrawDeletion(ctx, f.ref), err)
+	}
+	if err != nil {
+		return err
+	}
+	k.Refs.SetDisputed(f.ref, f.ours, d.Disputed)
+	switch d.Next {
+	case reconcile.Republish:
+		return k.republish(ctx, f)
+	case reconcile.Requeue:
+		if d.Action == reconcile.Deliver { // it is not delivered, however long it waits for a worker
+			k.Refs.Lack(f.ref, f.rec.GetRevision())
+		}
+		k.Queue.Add(f.key)
+		return nil
+	case reconcile.Recall:
+		defer k.Queue.Add(f.key)
+		return k.Refs.Delivered(f.rec, f.since)
+	case reconcile.Pause:
+		if d.Wait > 0 {
+			k.Queue.Later(f.key, d.Wait)
+		}
+		return errPaused
+	case reconcile.Distrust:
+		_, err := k.History.CheckMarker(ctx)
+		return cmp.Or(err, causes.ErrChanged)
+	case reconcile.Watch:
+		return k.watch(ctx, f, d)
+	}
+	if err := k.checkSigned(f, d.Verdict); err != nil {
+		return err
+	}
+	if d.Action != reconcile.None {
+		k.Logger.Debug("decided on a ref", "ref", f.ref.String(), "revision", f.rec.GetRevision(),
+			"action", d.Action.String(), "reason", d.Reason)
+	}
+	if !d.Action.Publishes() && !k.Publisher.AwaitsPush(f.key, f.ours) {
+		k.Refs.EndPublish(f.ref, catalog.TagDigest(f.rec))
+	}
+	switch {
+	case d.Next == reconcile.Freeze:
+		return k.Deliverer.Freeze(ctx, f.raw, f.ours, f.freeze, f.frozenUntil)
+	case d.Next == reconcile.StandBy:
+		return deliver.StandbyError{Reason: "the shared storage was changed by another member, whose record may be on its way"}
+	case d.Turn:
+		if err := k.Deliverer.CheckTurn(ctx, f.rec); err != nil {
+			return err
+		}
+	}
+	return k.carryOut(ctx, f, d)
+}
+
+// carryOut carries out a verdict.
+func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) error {
+	if catalog.Optional(f.rec) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
+		return k.leaveExpired(f)
+	}
+	if d.Warn {
+		k.warnDeleted(f, d.Verdict)
+	}
+	switch d.Action {
+	case reconcile.Lapse:
+		return k.lapse(ctx, f)
+	case reconcile.Publish:
+		return k.Publisher.PublishPush(ctx, f.ref, f.rec, f.ours, f.since)
+	case reconcile.Unpublish:
+		return k.Publisher.PublishDeletion(ctx, f.rec, f.since)
+	case reconcile.Conflict:
+		if err := k.Publisher.RecordConflict(ctx, f.ref, f.rec, f.ours, d.Reason); err != nil {
+			return err
+		}
+		return k.move(ctx, f, d)
+	case reconcile.Deliver, reconcile.Remove:
+		return k.move(ctx, f, d)
+	case reconcile.Trim:
+		return k.trim(ctx, f)
+	case reconcile.Adopt:
+		return k.adopt(ctx, f, d.Verdict)
+	case reconcile.Report:
+		return k.report(ctx, f, d.Verdict)
+	case reconcile.Accept:
+		cause := causes.DifferenceAccepted()
+		if f.Answers[reconcile.LeftWithImage] {
+			cause = causes.SignatureHeld()
+		}
+		k.leave(f, refs.Accepted, d.Reason, cause)
+		return nil
+	case reconcile.Foreign:
+		return k.leaveForeign(ctx, f)
+	}
+	return k.leaveEqual(ctx, f)
+}
+
+// republish publishes a push that a delivery has overwritten. If it can't be published, the tag is reconciled
+// as it is.
+func (k *Keeper) republish(ctx context.Context, f *facts) error {
+	done, err := k.Publisher.PublishOverwritten(ctx, f.ref, f.rec, f.state, f.ours)
+	if err != nil {
+		k.Publisher.NoteUnread(f.ref, f.rec, f.state, err)
+	}
+	if done || err != nil {
+		return err
+	}
+	k.gather(f, f.ours)
+	f.Overwritten = false
+	return k.decideAndAct(ctx, f)
+}
+
+// move makes the tag show the record, or removes it. A tag that a rollout moves goes together with the others.
+func (k *Keeper) move(ctx context.Context, f *facts, d reconcile.Decision) (err error) {
+	together := false
+	if d.Moves {
+		together, err = k.Deliverer.MoveWithRollout(ctx, f.raw, f.ours)
+	}
+	switch {
+	case together || err != nil:
+	case d.Action == reconcile.Remove:
+		err = k.Deliverer.Remove(ctx, f.rec, f.ours, f.since)
+	default:
+		err = k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	}
+	if err == nil {
+		k.queueSignatures(f.ref.Repository, f.ours)
+	}
+	if err != nil || d.Action == reconcile.Remove || !k.Config.Headquarters() {
+		return err
+	}
+	st, err := k.Refs.Stored(f.ref)
+	if err == nil && st.Base == f.rec.GetTarget().GetDigest() { // else the tag waits for others, or for the end of a freeze
+		// A referrer that was pushed here meanwhile was not known to belong to this record then.
+		k.Queue.Add(f.key)
+	}
+	return err
+}
+
+// adopt notes that the registry shows the record already. Its referrers are published or delivered first.
+func (k *Keeper) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error {
+	if f.Shared && !f.rec.GetDeleted() {
+		// Another member may have delivered it. Reading it notes what the storage has, so that this site does not
+		// send that again.
+		if _, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.ours); err != nil {
+			return err
+		}
+	}
+	if k.Config.Headquarters() {
+		// Signatures may have been pushed here for an image that all sites show already.
+		changed, unlisted, err := k.Publisher.PublishReferrers(ctx, f.ref, f.rec)
+		if changed || err != nil {
+			return err
+		}
+		// A client may have overwritten the list of referrers; its notification may be what led here. So
+		// those that are missing are entered again.
+		if _, err := k.Publisher.ForgetLost(ctx, f.ref, unlisted); err != nil {
+			return err
+		}
+	}
+	if !v.Referrers {
+		return k.Refs.Delivered(f.rec, f.since)
+	}
+	err := k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	if k.Config.Headquarters() && !errors.Is(err, causes.ErrNoPlace) {
+		k.Queue.Add(f.key)
+	}
+	return err
+}
+
+// checkSigned returns an error if a verdict follows from a record that this site must not apply, since a group
+// above may have changed it. Then everything stays as it is, until the group has a record that verifies.
+func (k *Keeper) checkSigned(f *facts, v reconcile.Verdict) error {
+	if !v.Action.Changes() || k.Config.Headquarters() {
+		return nil
+	}
+	if err := k.Node.CheckRecord(f.raw); err != nil || v.Action != reconcile.Trim {
+		return err
+	}
+	// The tag makes way for newer ones, so these count as well.
+	snap := k.Desired.Catalog()
+	for rec := range snap.Repository(f.ref.Repository) {
+		if !k.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+			continue
+		}
+		if err := k.Node.CheckRecord(rec); err != nil {
+			return fmt.Errorf("the newer tag %s: %w", catalog.RefOf(rec), err)
+		}
+	}
+	return nil
+}

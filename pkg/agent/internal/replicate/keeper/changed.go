@@ -1,0 +1,49 @@
+package keeper
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+)
+
+// How soon work is tried again after ErrChanged. Mostly the next attempt sees the change, or the catalog
+// brings it a moment later and ends the wait. But it can continue: a member that can't write its raft log has
+// an old catalog, which the leader contradicts each time; and a registry with replicas may give two answers
+// in turn.
+const (
+	ChangedAtOnce = 2 // attempts that follow at once
+	ChangedFirst  = 20 * time.Millisecond
+	changedMax    = 5 * time.Second
+	ChangedFailed = 8 // attempts in a row after which it counts as a failure
+)
+
+// ChangedWait returns the wait after an attempt that met ErrChanged, given how many failed before it.
+func ChangedWait(e *env.Env, failures int) time.Duration {
+	if failures < ChangedAtOnce {
+		return time.Millisecond
+	}
+	d := min(ChangedFirst<<min(failures-ChangedAtOnce, 10), changedMax)
+	return e.Between(d/2, d)
+}
+
+// WhileChanged calls try again, ever more rarely, as long as it returns ErrChanged. It ends with ctx, or with
+// ErrBehind if disk returns why the raft log can't be written.
+func WhileChanged[T any](ctx context.Context, e *env.Env, disk func() error, try func() (T, error)) (T, error) {
+	for failures := 0; ; failures++ {
+		got, err := try()
+		if !errors.Is(err, causes.ErrChanged) {
+			return got, err
+		}
+		if cause := disk(); cause != nil && failures+1 >= ChangedFailed {
+			return got, fmt.Errorf("%w: %w", causes.ErrBehind, cause)
+		}
+		if !wait.Sleep(ctx, ChangedWait(e, failures)) {
+			return got, ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,126 @@
+package keeper
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Reporter explains why work on a ref failed: in the log, the metrics, the events and the ref's state.
+type Reporter struct {
+	Config    *config.Config
+	Env       *env.Env
+	Refs      *refs.Table
+	Explainer *causes.Explainer
+	// DiskError returns why the raft log can't be written, or nil.
+	DiskError func() error
+	Recheck   wait.Notifier // set when the registry may not answer
+	Counts    *telemetry.Counts
+	Events    *telemetry.Events
+	Logger    *slog.Logger
+
+	warned warnings
+}
+
+// Failed reports that work on a key has failed so many times in a row, and is retried after wait.
+func (r *Reporter) Failed(key queue.Key, err error, failures int, wait time.Duration) {
+	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
+	if disk := r.DiskError(); disk != nil && errors.Is(err, causes.ErrChanged) {
+		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
+	}
+	err = r.withFreeSpace(err)
+	r.Explainer.NoteMissing(ref.Repository, err)
+	cause := r.Explainer.Explain(ref, err)
+	failure := refs.Failure{Err: err, Cause: cause, Attempts: failures, Next: time.Now().Add(wait)}
+	if causes.IsPullRule(cause) {
+		r.refused(ref, failure)
+		return
+	}
+	shown := any(cause.GetSummary())
+	if cause.GetCause() == "agent-error" {
+		shown = err // the advice is to report it with the log
+	}
+	if others, tell := r.warned.next(fmt.Sprint(cause.GetCause(), shown, cause.GetMend()), time.Now()); tell {
+		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", shown,
+			"cause", cause.GetCause(), "to_do", cause.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
+	}
+	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
+		"attempts", failures, "retry_in", wait)
+	r.Counts.Failed(cause.GetCause())
+	r.Events.Add("Warning", "Failed", ref.String(), cause.GetSummary(), wording.Error(err))
+	if errors.Is(err, registry.ErrUnavailable) {
+		r.Recheck.Set()
+	}
+	r.Refs.Fail(ref, failure)
+}
+
+// withFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
+// no more than status 500.
+func (r *Reporter) withFreeSpace(err error) error {
+	var re *registry.Error
+	if r.Config.Registry.Type != "embedded" || !errors.As(err, &re) || re.Status < 500 {
+		return err
+	}
+	left, ok := local.FreeSpace(r.Env, r.Config.Registry.Data)
+	if !ok {
+		return err
+	}
+	if left >= local.MinFreeSpace {
+		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
+	}
+	return &causes.DiskFullError{Err: err, Left: left}
+}
+
+const (
+	// warnEvery is how often the log repeats why work fails.
+	warnEvery = 10 * time.Minute
+	// maxWarnings bounds the reasons that are remembered.
+	maxWarnings = 1024
+)
+
+// warnings limits the warnings in the log to one for each reason, since often all refs fail for the same one, such as a
+// missing login.
+type warnings struct {
+	mu   sync.Mutex
+	last *lru.Cache[string, warning] // by reason
+}
+
+// warning is the last one for a reason, and the failures since.
+type warning struct {
+	at     time.Time
+	others int
+}
+
+// next reports whether to log a failure, and how many others for the same reason were not logged before.
+func (w *warnings) next(reason string, now time.Time) (others int, tell bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.last == nil {
+		w.last, _ = lru.New[string, warning](maxWarnings) // only a size below 1 is an error
+	}
+	last, ok := w.last.Get(reason)
+	if ok && now.Sub(last.at) < warnEvery {
+		last.others++
+		w.last.Add(reason, last)
+		return 0, false
+	}
+	w.last.Add(reason, warning{at: now})
+	return last.others, true
+}

@@ -1,0 +1,349 @@
+package keeper
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Tree is what a Follower watches. *tree.Node implements it.
+type Tree interface {
+	Watch() (changed <-chan struct{}, stop func())
+	Received(*catalog.Snapshot) *catalogv1.Scope
+	WatchRoster() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+}
+
+// Follower puts refs into the queue when the catalog or the group changes.
+type Follower struct {
+	Config  *config.Config
+	Env     *env.Env
+	Node    Tree
+	Desired *desired.View
+	Refs    *refs.Table
+	Names   *naming.Names
+	Queue   *queue.Queue
+	Store   naming.Store
+	Checks  *local.Checks
+	// SweptBefore reports whether an earlier process has swept the registry.
+	SweptBefore func() bool
+	Stale       wait.Notifier // set when the registry must be swept
+	Report      wait.Notifier // set when the site has something new to report
+	Events      *telemetry.Events
+	Logger      *slog.Logger
+
+	quiet      uint64   // up to this revision, the sweep looks for new referrers of what was published here
+	bookmark   bookmark // the last one that this process has stored
+	bookmarked time.Time
+}
+
+// FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts at the
+// bookmark, if there is one. For the records that were delivered before, no request to the registry is needed.
+func (f *Follower) FollowCatalog(ctx context.Context) {
+	changes, stop := f.Node.Watch()
+	defer stop()
+	var seen, read uint64 // read is how far a resync was followed
+	var epoch, scope string
+	var replaced bool // it lasts until no resync runs, since one may follow another at once
+	var keep uint32
+	var rule *catalogv1.KeepRule
+	taken := f.Desired.Takeovers()
+	deletions, freezes := deletionWatch{}, freezeWatch{}
+	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
+	incomplete := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
+	for first := true; ; first = false {
+		snap := f.Desired.Catalog()
+		if incomplete && desired.IsComplete(snap) {
+			incomplete = false
+			f.Stale.Set()
+		}
+		deletions.update(f, snap)
+		freezes.update(f, snap)
+		f.Refs.Unpark(refs.UntilRolloutEnds, func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil })
+		pos := snap.Position()
+		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
+			// Records with old revisions may be new here, so all are read.
+			epoch, scope, seen, read, replaced = pos.GetEpoch(), pos.GetScope(), 0, 0, true
+			f.quiet = pos.GetRevision()
+		}
+		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
+			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
+		}
+		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
+			taken, seen = now, 0
+			f.Report.Set()
+		}
+		if seen == 0 {
+			f.quiet = max(f.quiet, f.Desired.BeforeRecent(snap))
+		}
+		if seen == 0 || snap.Resyncing() != "" {
+			f.Refs.ExpectOlder()
+		}
+		if first {
+			seen = f.resume(snap)
+		}
+		if snap.Resyncing() == "" { // else older records that arrive are read once, at the end
+			read = 0
+		}
+		if f.Config.Registry.Type != "none" {
+			read = f.queueSince(snap, max(seen, read))
+		}
+		if snap.Resyncing() == "" {
+			if replaced {
+				f.Refs.Retain(snap)
+				replaced = false
+			}
+			f.queueDeferred(snap)
+			seen = pos.GetRevision()
+			f.Refs.Reach(seen, f.covered(snap))
+			f.keepBookmark(snap)
+		}
+		again := bookmarkEvery
+		if f.Refs.HasDeferred() {
+			again = time.Second
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changes:
+		case <-time.After(again):
+		}
+	}
+}
+
+// queueSince queues the refs whose records are newer than a revision, and returns the revision of the last one.
+func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
+	changed := map[string]bool{}
+	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
+	together := keepsSome(snap)
+	for rec := range snap.Since(revision) {
+		if revision = rec.GetRevision(); snap.EpochOf(rec) == "" { // it is not complete yet, or about to be replaced
+			continue
+		}
+		if changed[rec.GetRepository()] = true; !together || catalog.Tombstone(rec) {
+			f.offer(snap, rec)
+		}
+	}
+	f.QueueKept(snap, changed)
+	return revision
+}
+
+// maxCovered is the size of the largest demand that each report may repeat, in bytes.
+const maxCovered = 2 << 10
+
+// covered returns the repositories that this site's report is about; nil stands for the group's demand. In a group of
+// several members the report names them, since the demand can grow while it is away and its last report still counts.
+func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
+	received := f.Node.Received(snap)
+	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) &&
+		proto.Size(snap.Demand()) <= maxCovered {
+		return snap.Demand()
+	}
+	return received
+}
+
+// freshAge is the age up to which a record is queued however full the queue is.
+const freshAge = 10 * time.Minute
+
+// offer queues a record, or defers it.
+func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
+	switch ref := catalog.RefOf(raw); {
+	case refs.Preference(raw) != transferv1.Priority_PRIORITY_BACKLOG:
+		f.QueueRecord(snap, raw)
+		f.Refs.Prefer(raw.GetRevision())
+	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(raw):
+		f.Refs.Defer(ref, raw.GetRevision())
+	default:
+		f.QueueRecord(snap, raw)
+	}
+}
+
+// mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
+// no delivery.
+func (f *Follower) mayWait(raw *catalogv1.Record) bool {
+	ref := catalog.RefOf(raw)
+	if catalog.Tombstone(raw) {
+		if st, _ := f.Refs.Stored(ref); st.Shows() {
+			return false
+		}
+	}
+	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, freshAge) && f.Refs.Pending(ref) == nil
+}
+
+// queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
+// put oldest first.
+func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
+	for f.Refs.HasDeferred() && f.Checks.State().Err == nil && f.Queue.Admits() {
+		f.Refs.ExpectOlder()
+		for rec := range snap.Repository(f.Refs.TakeDeferred()) {
+			f.QueueRecord(snap, rec)
+		}
+	}
+}
+
+func keepsSome(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
+
+// QueueKept handles all refs of the repositories in which something changed, if the group keeps only some
+// tags. A newer tag replaces an older one, and a deleted one lets an older one in.
+func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
+	if !keepsSome(snap) {
+		return
+	}
+	for repo := range changed {
+		for rec := range snap.Repository(repo) {
+			if catalog.Tombstone(rec) {
+				continue
+			}
+			if ref := catalog.RefOf(rec); !f.Desired.KeepsIn(snap, ref) {
+				f.Refs.Unkeep(ref)
+			}
+			if snap.EpochOf(rec) != "" {
+				f.offer(snap, rec)
+			}
+		}
+	}
+}
+
+// QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
+func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
+	if f.Config.Headquarters() { // only there is the order of pushes decided
+		f.Refs.See(raw)
+	}
+	f.Refs.Supersede(raw)
+	if !catalog.Tombstone(raw) {
+		f.Names.Claim(raw.GetRepository())
+	}
+	ref, rec := catalog.RefOf(raw), f.Desired.Project(raw)
+	st, err := f.Refs.Stored(ref)
+	delivered := st.Known && st.In(snap).BaseRevision == rec.GetRevision() && st.Intent == "" &&
+		f.Refs.HasAhead(raw) && st.HasPlatforms(rec, f.Desired.Platforms)
+	switch {
+	case catalog.Optional(raw):
+		f.Refs.Unkeep(ref)
+		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
+			f.Queue.Renew(queue.KeyOf(ref))
+		}
+		f.Refs.Dismiss(ref, rec.GetRevision())
+	case !catalog.Tombstone(raw) && !f.Desired.KeepsIn(snap, ref):
+		if st.Known || err != nil {
+			f.Queue.Add(queue.KeyOf(ref)) // it was delivered here, and may have to go
+		}
+		f.Refs.Dismiss(ref, rec.GetRevision())
+	case !delivered:
+		f.Refs.Want(ref, rec.GetRevision())
+		f.Queue.Renew(queue.KeyOf(ref))
+	case f.Config.Headquarters() && rec.GetOrigin() == f.Config.Site && rec.GetRevision() > f.quiet:
+		// A referrer that was pushed just before this record was published did not belong to any record then.
+		f.Queue.Add(queue.KeyOf(ref))
+	}
+}
+
+// freezeWatch reports when freezes begin and end, which changes no record.
+type freezeWatch struct{ reported string }
+
+func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
+	var list []string
+	for _, freeze := range snap.Freezes(time.Now()) {
+		list = append(list, causes.DescribeFrozen(freeze))
+	}
+	now := strings.Join(list, "; ")
+	if now == w.reported {
+		return
+	}
+	if now != "" {
+		f.Events.Warning("Frozen", "", now)
+	} else {
+		f.Events.Normal("Thawed", "", "tags may change again")
+	}
+	w.reported = now
+	f.Refs.Unpark(refs.UntilThaw, func(catalog.Ref) bool { return true })
+	f.Report.Set()
+}
+
+// deletionWatch follows the state of this site's deletions in the catalog, which changes without a record.
+type deletionWatch struct {
+	held    int
+	last    *catalogv1.Deletion                 // see LastRestore
+	restore map[catalog.Ref]*catalogv1.Deletion // those that were put into the queue
+}
+
+func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
+	own := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
+	restored := func(d *catalogv1.Deletion) bool { return own(d) && d.GetRestore() }
+	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return own(d) && d.GetHeld() && !d.GetRestore() })
+	if snap.CountDeletions(restored) == 0 {
+		w.restore = nil
+	} else if w.last != snap.LastRestore() {
+		restore := map[catalog.Ref]*catalogv1.Deletion{}
+		for d := range snap.AllDeletions() {
+			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); restored(d) {
+				if restore[ref] = d; w.restore[ref] != d {
+					f.Queue.Add(queue.KeyOf(ref))
+				}
+			}
+		}
+		w.last, w.restore = snap.LastRestore(), restore
+	}
+	if held > 0 && w.held == 0 {
+		f.Events.Warning("DeletionsHeld", "", "many tags vanished from this registry; their deletion waits for approval: "+
+			"see 'fanoutctl deletions list' and publish.deleteLimit")
+		f.Logger.Warn("deletions are held", "count", held)
+	}
+	if held != w.held {
+		f.Report.Set()
+	}
+	w.held = held
+}
+
+// hurryEvery is the least time between two events that end the waits of failed refs.
+const hurryEvery = 250 * time.Millisecond
+
+// FollowRoster retries failed work at once when there is another agent to fetch from, or a new root to
+// publish through.
+func (f *Follower) FollowRoster(ctx context.Context) {
+	changed, stop := f.Node.WatchRoster()
+	defer stop()
+	var was tree.Roster
+	for {
+		if now := f.Node.Roster(); !sameSources(was, now) {
+			was = now
+			f.Refs.Rejoin()
+			f.Queue.Hurry()
+			if !wait.Sleep(ctx, hurryEvery) {
+				return
+			}
+			continue // it may have changed meanwhile
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+	}
+}
+
+// sameSources reports whether two rosters name the same agents to fetch from and to publish through.
+func sameSources(x, y tree.Roster) bool {
+	return x.Root == y.Root && x.RootAddr == y.RootAddr && x.Carrier == y.Carrier && x.Parent == y.Parent &&
+		slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)
+}

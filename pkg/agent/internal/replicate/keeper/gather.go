@@ -1,0 +1,173 @@
+package keeper
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// DeletionTime is how long a registry may take to delete a tag. It does so in steps, and may list the tag
+// until the last one although it shows nothing.
+const DeletionTime = 2 * time.Second
+
+// recordDelay is how long a change by another member of a shared storage is left alone. This site may not have
+// its record yet.
+const recordDelay = 3 * time.Second
+
+// facts are what is known of a ref when it is reconciled.
+type facts struct {
+	reconcile.Facts
+	ref   catalog.Ref
+	key   queue.Key
+	why   queue.Cause       // why the ref is reconciled
+	raw   *catalogv1.Record // as it is in the catalog; nil: it is not there
+	rec   *catalogv1.Record // as this site's group should show it
+	state refs.Stored       // what this site did last with the ref
+	ours  string            // the digest that the registry shows; empty: the tag is not there
+	since time.Time         // the registry was asked after this time
+
+	freeze      *catalogv1.Freeze // nil: the tag is not frozen
+	frozenUntil time.Time
+}
+
+// recall returns the record and the stored state of a ref. They must be read before the registry.
+func (k *Keeper) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
+	f = &facts{ref: ref, key: queue.KeyOf(ref), why: why}
+	f.raw, f.rec = k.Desired.Record(ref)
+	f.since = time.Now()
+	f.state, err = k.Refs.Stored(ref)
+	return f, err
+}
+
+// gather completes the facts of a ref whose tag shows ours, with all that needs no request.
+func (k *Keeper) gather(f *facts, ours string) {
+	snap := k.Desired.Catalog()
+	f.ours = ours
+	f.freeze, f.frozenUntil = k.Desired.Frozen(f.raw)
+	f.Facts = reconcile.Facts{
+		Input:  k.History.MergeInput(f.ref, f.rec, f.state, ours),
+		Swept:  f.why != queue.Prompted,
+		Shadow: k.Desired.Shadows(f.ref.Repository),
+		Frozen: f.freeze != nil,
+
+		Overwritten: k.Publisher.Overwritten(f.ref, f.rec, f.state, ours),
+		Announced:   k.Announced.Expects(f.key, ours),
+		Deletion:    snap.Deletion(f.ref, k.Config.Site),
+
+		Index:          desired.IsIndex(f.rec.GetTarget()),
+		LacksPlatforms: !f.state.HasPlatforms(f.rec, k.Desired.Platforms),
+		Incomplete:     k.Refs.IsIncomplete(f.ref, ours),
+
+		Shared:            k.Config.Registry.Shared != "",
+		DisputedFor:       k.Refs.DisputedFor(f.ref, ours),
+		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
+	}
+	f.Distrusted = k.History.Distrusted(f.ref, f.state, ours)
+	f.Unkept = f.rec != nil && !f.rec.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
+	if f.rec != nil && ours == "" && f.Drift.Deleted == "accept" {
+		current := k.Desired.Current(snap, f.ref.Repository)
+		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.rec.GetTarget().GetDigest())
+		f.Newest, f.Only, f.Live = image == current.Newest, current.Only, current.Live[image]
+		if pin, _ := snap.Get(catalog.PinRef(f.ref.Repository, catalog.SignedDigest(f.ref.Tag))); catalog.IsPin(pin) {
+			f.Live = true // a pin keeps its signatures
+		}
+	}
+	if f.Shadow && f.rec != nil && ours == "" {
+		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
+	}
+	if ours == "" && catalog.SignedDigest(f.ref.Tag) != "" {
+		f.SignsHeld, _ = k.Deliverer.SignsHeld(f.raw) // a store that fails ends the attempt elsewhere
+	}
+	k.gatherLapse(f, snap)
+	if f.Shared {
+		roster := k.Node.Roster()
+		f.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
+	}
+}
+
+// decide answers the questions of reconcile.Decide, until that has a decision.
+func (k *Keeper) decide(ctx context.Context, f *facts) (reconcile.Decision, error) {
+	f.Answers = map[reconcile.Question]bool{}
+	for {
+		d := reconcile.Decide(f.Facts)
+		if d.Next != reconcile.Ask {
+			return d, nil
+		}
+		yes, err := k.answer(ctx, f, d.Question)
+		if err != nil {
+			return d, err
+		}
+		f.Answers[d.Question] = yes
+	}
+}
+
+// answer asks the registry.
+func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bool, error) {
+	switch q {
+	case reconcile.HasPlatforms:
+		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.ours)
+		if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
+			return false, cmp.Or(err, ctx.Err())
+		}
+		return !errors.Is(err, registry.ErrNotFound), nil
+	case reconcile.IsListed:
+		return k.Registry.IsListed(ctx, f.ref)
+	case reconcile.IsIntact:
+		intact, err := k.History.Intact(ctx)
+		// Another worker may have noted the loss since the facts were gathered.
+		return intact && k.History.Distrusted(f.ref, f.state, f.ours) == f.Distrusted, err
+	case reconcile.ChangedByUser:
+		if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.ours != "" {
+			return newer, err
+		}
+		return k.History.LeftContent(ctx, f.rec)
+	case reconcile.LeftWithImage:
+		image, err := k.Registry.Observe(ctx, catalog.Ref{Repository: f.ref.Repository, Tag: catalog.SignedDigest(f.ref.Tag)})
+		if errors.Is(err, registry.ErrPullRule) {
+			return false, nil
+		}
+		return image == "", err
+	case reconcile.HasReferrers:
+		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.rec)
+		return len(unlisted) == 0, err
+	}
+	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
+}
+
+// showsNewer reports whether the registry still shows something that was published from it later than a record. Then
+// it was not restored from a backup since. Without the shadow mode, the marker tells that.
+func (k *Keeper) showsNewer(ctx context.Context, f *facts) (bool, error) {
+	const tries, atMost = 3, 10_000 // requests, and records
+	n, read := 0, 0
+	for rec := range k.Desired.Catalog().Since(f.rec.GetRevision()) {
+		if read++; read > atMost {
+			break
+		}
+		if rec.GetOrigin() != k.Config.Site || catalog.Tombstone(rec) || catalog.RefOf(rec) == f.ref {
+			continue
+		}
+		if n++; n > tries {
+			break
+		}
+		shown, err := k.Registry.Observe(ctx, catalog.RefOf(rec))
+		if err != nil {
+			return false, err
+		}
+		if shown == rec.GetTarget().GetDigest() {
+			return true, nil
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,132 @@
+// Package keeper keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
+// queue, and workers reconcile them in three steps:
+//
+//  1. gather.go reads the facts. It changes no tag, no record and no state of a ref.
+//  2. reconcile.Decide returns the next step, without I/O.
+//  3. act.go takes that step, mostly by asking the Deliverer or the Publisher.
+package keeper
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	// CheckRecord returns an error if a record's signature does not verify.
+	CheckRecord(*catalogv1.Record) error
+	Roster() tree.Roster
+}
+
+// History knows the past of the registry. *history.History implements it.
+type History interface {
+	MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
+	Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool
+	Intact(context.Context) (bool, error)
+	HasMarker() bool
+	DeletionReported(rec *catalogv1.Record, shown bool) bool
+	LeftContent(context.Context, *catalogv1.Record) (bool, error)
+
+	CheckMarker(context.Context) (lost bool, err error)
+	ForgetOld(context.Context, catalog.Ref) error
+}
+
+// Registry is what the keeper reads in this site's registry. *local.Registry implements it.
+type Registry interface {
+	Observe(context.Context, catalog.Ref) (digest string, err error)
+	Look(context.Context, catalog.Ref) (digest string, refusal, err error)
+	CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error
+	HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError
+	IsListed(context.Context, catalog.Ref) (bool, error)
+}
+
+// Content is the index of what the registry has. *source.Local implements it.
+type Content interface {
+	Manifests(image string) []string
+	ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error)
+	IsIndexed(repo, digest string) (bool, error)
+}
+
+// Deliverer changes tags in the registry. *deliver.Deliverer implements it.
+type Deliverer interface {
+	FinishMove(ctx context.Context, rec *catalogv1.Record) error
+	CheckTurn(context.Context, *catalogv1.Record) error
+	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
+	Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error
+	Trim(context.Context, *catalogv1.Record) error
+	MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error)
+	Freeze(ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time) error
+	FetchAhead(context.Context, catalog.Ref) error
+	HoldContent(context.Context, *catalogv1.Record) error
+	SignsHeld(*catalogv1.Record) (bool, error)
+}
+
+// Publisher changes the catalog. *publish.Publisher implements it.
+type Publisher interface {
+	Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool
+	AwaitsPush(k queue.Key, ours string) bool
+	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
+
+	PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, seen time.Time) error
+	PublishOverwritten(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) (bool, error)
+	RecordConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string) error
+	NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error)
+
+	PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error
+	ListLapse(context.Context, *catalogv1.Record) error
+	EndDeletion(context.Context, *catalogv1.Record) error
+	WithdrawDeletion(context.Context, catalog.Ref) error
+
+	ManifestPushed(ctx context.Context, repo, digest string) error
+	PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, unlisted []*catalogv1.Descriptor, err error)
+	SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, err error)
+	ForgetLost(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
+}
+
+// Announcements are the changes that the registry has reported and does not show yet.
+type Announcements interface {
+	Get(queue.Key) (publish.Announcement, bool)
+	Expects(k queue.Key, ours string) bool
+	NoteShown(k queue.Key, ours string, asked time.Time)
+}
+
+// Keeper reconciles the refs in a queue. It has no state of its own.
+type Keeper struct {
+	Config    *config.Config
+	Env       *env.Env
+	Desired   *desired.View
+	Refs      *refs.Table
+	Queue     *queue.Queue
+	Node      Node
+	Registry  Registry
+	Content   Content
+	History   History
+	Announced Announcements
+	Deliverer Deliverer
+	Publisher Publisher
+	// RepairHolds delivers the held content of a ref again.
+	RepairHolds func(context.Context, catalog.Ref) error
+	// Failed reports that work on a key has failed so many times in a row, and is tried again after a wait.
+	Failed func(key queue.Key, err error, failures int, wait time.Duration)
+	// ExplainDrift returns what a person can do about a tag that was changed here.
+	ExplainDrift func(ref catalog.Ref, shown string) *treev1.Trouble
+	Events       *telemetry.Events
+	Logger       *slog.Logger
+}

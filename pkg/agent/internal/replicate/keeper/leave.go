@@ -1,0 +1,136 @@
+package keeper
+
+import (
+	"context"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// The steps that leave a tag as it is.
+
+// leave reports a tag that differs from its record.
+func (k *Keeper) leave(f *facts, state, reason string, cause *treev1.Trouble) {
+	k.Refs.Leave(f.ref, f.rec.GetRevision(), refs.Difference{State: state, Shows: f.ours, Reason: reason, Cause: cause})
+}
+
+// leaveUnread handles the error of a tag that could not be read. In a closed repository that is no error, unless
+// the site should have the image.
+func (k *Keeper) leaveUnread(f *facts, err error) error {
+	if !local.IsClosed(err) {
+		k.Publisher.NoteUnread(f.ref, f.rec, f.state, err)
+		return err
+	}
+	k.Refs.EndPublish(f.ref, catalog.TagDigest(f.rec))
+	publishedHere := k.Config.Headquarters() && f.rec.GetOrigin() == k.Config.Site // by an earlier version
+	if f.rec != nil && !publishedHere && !f.rec.GetDeleted() && !catalog.Optional(f.rec) && k.Desired.Keeps(f.ref) {
+		return err
+	}
+	k.markDone(f)
+	return nil
+}
+
+// report reports a tag that differs from its record and is left as it is.
+func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) error {
+	if f.ours == "" && f.Deletion != nil {
+		return k.Publisher.EndDeletion(ctx, f.rec)
+	}
+	k.Events.Warning("Drift", f.ref.String(), v.Reason)
+	k.leave(f, refs.Drifted, v.Reason, k.ExplainDrift(f.ref, f.ours))
+	return nil
+}
+
+// warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
+// first time is news.
+func (k *Keeper) warnDeleted(f *facts, v reconcile.Verdict) {
+	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.FirstLoss(f.ref, catalog.TagDigest(f.rec)) {
+		return
+	}
+	what := v.Reason
+	if v.Action == reconcile.Accept {
+		what = "the only image of the repository was deleted here, and stays deleted"
+	}
+	k.Events.Warning("NewestDeleted", f.ref.String(), what+"; the likely cause is a retention rule that counts days "+
+		"or pulls, or that does not retain this tag: see 'fanoutctl doctor'")
+}
+
+// leaveForeign leaves a tag alone that does not belong to the catalog, and notes what helps later: what an
+// old tag shows, so that a push to it is noticed; else where its content is, so that it need not be sent
+// again.
+func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
+	if k.isNewOld(f) {
+		if err := k.Refs.ReadOld(f.ref, f.state, f.ours, f.since); err != nil {
+			return err
+		}
+	} else if indexed, err := k.Content.IsIndexed(f.ref.Repository, f.ours); err != nil {
+		return err
+	} else if !indexed {
+		k.Index(ctx, f.ref)
+	}
+	if f.rec.GetDeleted() && f.ours != "" {
+		// The deletion is done, but people should see that the site still shows the tag.
+		k.leave(f, refs.Accepted,
+			"pushed here, and never at headquarters: the deletion leaves it as it is",
+			causes.New(causes.CauseAccepted,
+				"it was pushed there, and never at headquarters; the deletion leaves it as it is",
+				"delete the tag in the site's registry, if it is not wanted there"))
+		return nil
+	}
+	k.markDone(f)
+	return nil
+}
+
+// isNewOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
+func (k *Keeper) isNewOld(f *facts) bool {
+	return k.Config.Headquarters() &&
+		(f.Distrusted || f.Existing && (f.state.Base != f.ours || f.state.Gone))
+}
+
+// leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
+func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
+	absent := f.state.Known && f.ours == ""
+	if f.Unkept && absent {
+		return k.Refs.Trimmed(f.ref, f.rec.GetRevision())
+	}
+	if f.Unkept {
+		k.Refs.Dismiss(f.ref, f.rec.GetRevision())
+		return nil
+	}
+	if f.rec == nil && absent && f.state.IsOld() && k.Config.Headquarters() {
+		return k.History.ForgetOld(ctx, f.ref)
+	}
+	if f.Distrusted && f.state.Known && f.rec.GetRevision() == f.state.BaseRevision {
+		// The tag was found correct since the registry was lost, so a later change to it counts again.
+		if err := k.Refs.Confirm(f.ref, f.state, f.since); err != nil {
+			return err
+		}
+	}
+	if f.why != queue.Swept && f.rec != nil && !f.rec.GetDeleted() && f.ours == f.rec.GetTarget().GetDigest() {
+		if changed, err := k.Publisher.SyncReferrers(ctx, f.ref, f.rec); changed || err != nil {
+			return err
+		}
+	}
+	if st := f.state; st.Intent != "" && st.Intent == f.ours && f.ours == catalog.TagDigest(f.rec) &&
+		st.IntentRevision == f.rec.GetRevision() {
+		if err := k.Deliverer.FinishMove(ctx, f.rec); err != nil {
+			return err
+		}
+	}
+	k.markDone(f)
+	return nil
+}
+
+// markDone notes that nothing is left to do for the ref.
+func (k *Keeper) markDone(f *facts) {
+	if f.rec != nil {
+		k.Refs.Done(f.ref, f.rec.GetRevision())
+	} else {
+		k.Refs.Drop(f.ref)
+	}
+}

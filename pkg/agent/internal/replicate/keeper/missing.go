@@ -1,0 +1,146 @@
+package keeper
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Some registries, such as Amazon ECR, have only the repositories that a person created; a Harbor may have
+// only such projects. When a push is refused for that, the agent tries all repositories that it needs, so
+// that the person can create everything at once.
+
+const (
+	// searchTimeout bounds a search. 'fanoutctl doctor' waits for one.
+	searchTimeout = 6 * time.Second
+	// missingEvery is the time between two searches while something is missing.
+	missingEvery = 15 * time.Second
+	// MaxSearched bounds the repositories that a search tries, and those that 'fanoutctl doctor' names.
+	MaxSearched = 100
+)
+
+// Missing searches for the repositories that a person must create. The Explainer has the result.
+type Missing struct {
+	Registry  *local.Registry
+	Desired   *desired.View
+	Refs      *refs.Table
+	Explainer *causes.Explainer
+	Queue     interface{ Add(queue.Key) }
+
+	searching wait.Lock // one search at a time
+}
+
+// Run searches when a push has failed because its repository is missing, and again until none is.
+func (m *Missing) Run(ctx context.Context) {
+	for {
+		if len(m.Explainer.Missing.All()) == 0 {
+			select {
+			case <-ctx.Done():
+				return
+			case <-m.Explainer.Missing.Found:
+			}
+		}
+		m.Search(ctx)
+		if !wait.Sleep(ctx, missingEvery) {
+			return
+		}
+	}
+}
+
+// Search finds out which of the repositories that this site needs are missing. Refs that failed for
+// one that exists now are retried at once.
+func (m *Missing) Search(ctx context.Context) {
+	if m.searching.Lock(ctx) != nil {
+		return
+	}
+	defer m.searching.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	repos := m.neededRepositories()
+	lacks := make([]bool, len(repos))
+	var g errgroup.Group
+	g.SetLimit(queue.PerRepository)
+	for i, repo := range repos {
+		lacks[i] = m.Explainer.Missing.Has(repo)
+		if i >= MaxSearched {
+			continue
+		}
+		g.Go(func() error {
+			if err := m.tryRepository(ctx, repo); err == nil || m.Explainer.MustCreate(err) { // another error says nothing
+				lacks[i] = err != nil
+			}
+			return nil
+		})
+	}
+	_ = g.Wait()
+	now := map[string]bool{}
+	for i, repo := range repos {
+		if lacks[i] {
+			now[repo] = true
+		}
+	}
+	m.update(m.Explainer.Missing.Replace(now), now)
+}
+
+// update updates the advice for pending refs whose repositories are missing, and retries those whose
+// repositories exist now.
+func (m *Missing) update(before, now map[string]bool) {
+	pending, _ := m.Refs.PendingRefs()
+	for p := range pending {
+		cause := causes.Exact(p.GetTrouble())
+		if cause != causes.CauseNoRepository && cause != causes.CauseNoProject {
+			continue
+		}
+		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+		if before[ref.Repository] && !now[ref.Repository] {
+			m.Queue.Add(queue.KeyOf(ref))
+			continue
+		}
+		if fix := m.Explainer.FixFor(cause, ref); fix != p.GetTrouble().GetMend() {
+			m.Refs.Advise(ref, cause, fix)
+		}
+	}
+}
+
+// neededRepositories returns the agent's own repositories and those of pending refs. Any other has a tag
+// already, so it exists. Those that are known to be missing come first.
+func (m *Missing) neededRepositories() []string {
+	needed := map[string]bool{registry.MarkerRepository: true, registry.ScratchRepository: true}
+	snap := m.Desired.Catalog()
+	pending, _ := m.Refs.PendingRefs()
+	for p := range pending {
+		if rec, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); ok && !catalog.Tombstone(rec) {
+			needed[p.GetRepository()] = true
+		}
+	}
+	for repo := range needed {
+		if m.Desired.Shadows(repo) {
+			delete(needed, repo)
+		}
+	}
+	repos := slices.DeleteFunc(m.Explainer.Missing.All(), func(repo string) bool { return !needed[repo] })
+	for _, repo := range repos {
+		delete(needed, repo)
+	}
+	return append(repos, slices.Sorted(maps.Keys(needed))...)
+}
+
+// tryRepository pushes two bytes to a repository. Nothing else shows whether a registry creates it on a push.
+func (m *Missing) tryRepository(ctx context.Context, repo string) error {
+	if err := m.Registry.EnsureRepository(ctx, repo); err != nil {
+		return err
+	}
+	return m.Registry.PutBlob(ctx, repo, "{}")
+}

@@ -1,0 +1,80 @@
+package keeper
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+)
+
+// checkAgain is the time between two checks of a registry that does not answer, and the least between any two.
+const checkAgain = time.Second
+
+// Monitor notices when the registry fails and when it is back. It writes the result into Checks.
+type Monitor struct {
+	Ping func(context.Context) error
+	// CheckMarker finds out whether the registry was wiped or restored.
+	CheckMarker func(context.Context) (lost bool, err error)
+	// Back is called when the registry answers again.
+	Back    func()
+	Recheck wait.Notifier // set when a request got no answer
+	Address string
+	Checks  *local.Checks
+	Env     *env.Env
+	Report  wait.Notifier // set when the site has something new to report
+	Events  *telemetry.Events
+	Logger  *slog.Logger
+}
+
+// Run checks regularly whether the registry answers and accepts the credentials, and at once when a
+// request got no answer.
+func (m *Monitor) Run(ctx context.Context) {
+	for {
+		cctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
+		err := m.Ping(cctx)
+		if err == nil {
+			// It may have been replaced since the last check.
+			if _, merr := m.CheckMarker(cctx); merr != nil {
+				m.Logger.Debug("the registry's marker was not checked", "error", merr)
+			}
+		}
+		cancel()
+		if ctx.Err() != nil {
+			return
+		}
+		m.SetRegistryError(err)
+		wait := local.CheckEvery
+		if err != nil {
+			wait = checkAgain
+		}
+		if _, alive := m.Recheck.Wait(ctx, checkAgain/2, m.Env.Between(wait/2, wait)); !alive {
+			return
+		}
+	}
+}
+
+// SetRegistryError notes the outcome of a check. When the registry answers again, failed work is retried at
+// once, and a sweep begins: notifications of the last pushes may be missing, and the content may have
+// changed.
+func (m *Monitor) SetRegistryError(err error) {
+	was := m.Checks.Update(func(s *local.RegistryState) {
+		if s.Err == nil {
+			s.Since = time.Now()
+		}
+		s.Err = err
+	}).Err
+	if (err == nil) == (was == nil) {
+		return
+	}
+	m.Report.Set()
+	if err != nil {
+		m.Events.ReportError("RegistryUnavailable", "", "", err)
+		return
+	}
+	m.Events.Normal("RegistryAvailable", "", m.Address)
+	m.Back()
+}

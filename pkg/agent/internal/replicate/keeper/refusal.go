@@ -1,0 +1,72 @@
+package keeper
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
+// tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
+func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error {
+	if f.ours == "" || f.ours != catalog.TagDigest(f.rec) || f.Shadow || f.Unkept || catalog.Optional(f.rec) {
+		return k.Refs.ClearUnserved(f.ref)
+	}
+	if refusal == nil && desired.IsIndex(f.rec.GetTarget()) && (f.why != queue.Swept || k.Refs.Unserved(f.ref) != "") {
+		refusal = k.Registry.CheckPlatforms(ctx, f.ref, f.ours)
+	}
+	switch {
+	case refusal == nil:
+		return k.Refs.ClearUnserved(f.ref)
+	case !errors.Is(refusal, registry.ErrPullRule):
+		return refusal
+	}
+	return k.Refs.SetUnserved(f.ref, f.rec.GetRevision(), f.ours, k.Registry.HandleRefusal(ctx, f.ref, f.ours, refusal))
+}
+
+// refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
+// People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
+func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Duration {
+	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
+	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
+		return k.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
+	}
+	wait := queue.Delay(k.Env, failures, queue.FetchBackoffMax, 0)
+	raw, _ := k.Desired.Record(ref)
+	since := raw.GetPublishedAt()
+	if push := k.Refs.Unpublished(ref); push != nil {
+		since = push.GetSince()
+	}
+	if time.Since(since.AsTime()) < freshAge || desired.HoldsContent(raw) && k.Refs.Pending(ref).GetState() == refs.Waiting {
+		return wait
+	}
+	round := time.Duration(k.Queue.Waiting()) * queue.RefusalPause
+	return max(wait, k.Env.Between(round/2, round+round/2))
+}
+
+// refused is Failed for a pull that a rule refuses. It is reported once, not at each attempt. A push to headquarters
+// that waits for its scan or its signature is no failure.
+func (r *Reporter) refused(ref catalog.Ref, f refs.Failure) {
+	refused := new(causes.RefusedError)
+	isPush := !errors.As(f.Err, &refused) && r.Config.Headquarters()
+	if news := r.Refs.ToDo(ref).GetTrouble().GetSummary() != f.Cause.GetSummary(); news && ref.Tag != "" {
+		if isPush || refused.Waits {
+			r.Events.Normal("PullRefused", ref.String(), f.Cause.GetSummary())
+		} else {
+			r.Counts.Failed(f.Cause.GetCause())
+			r.Events.Warning("Failed", ref.String(), f.Cause.GetSummary())
+		}
+	}
+	if isPush {
+		r.Refs.Fail(ref, f)
+	} else {
+		r.Refs.Refuse(ref, f, refused.Waits)
+	}
+}

@@ -1,0 +1,64 @@
+package keeper
+
+import (
+	"context"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// watch reports what would be done for a tag if its repository were not in shadow mode.
+func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) error {
+	if d.Forget && f.state.Known && !f.state.IsOld() {
+		if err := k.Refs.Forget(f.ref); err != nil {
+			return err
+		}
+	}
+	would := "would deliver " + catalog.TagDigest(f.rec)
+	why := causes.Shadow(would, d.Reason)
+	switch d.Action {
+	case reconcile.None, reconcile.Adopt:
+		return k.watchEqual(ctx, f)
+	case reconcile.Foreign:
+		return k.leaveForeign(ctx, f)
+	case reconcile.Remove, reconcile.Trim:
+		would = "would delete the tag"
+		why = causes.Shadow(would, d.Reason)
+	case reconcile.Report, reconcile.Accept:
+		would = "would leave the tag as it is"
+		why = causes.New(causes.CauseAccepted, "it stays as it is, also after the shadow mode: "+d.Reason, "")
+	}
+	k.leave(f, refs.Accepted, would+": "+d.Reason, why)
+	k.lookAgain(f)
+	return nil
+}
+
+// watchEqual handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
+// the shadow mode ends, the tag is compared as if this site saw it for the first time.
+func (k *Keeper) watchEqual(ctx context.Context, f *facts) error {
+	if f.rec == nil {
+		return nil
+	}
+	if f.ours == catalog.TagDigest(f.rec) {
+		k.Refs.SeeShown(f.rec) // so the next push here is later, even without a notification
+	}
+	if k.Config.Headquarters() && !f.Swept && f.ours != "" && f.ours == catalog.TagDigest(f.rec) {
+		if changed, _, err := k.Publisher.PublishReferrers(ctx, f.ref, f.rec); changed || err != nil {
+			return err
+		}
+	}
+	k.Refs.Dismiss(f.ref, f.rec.GetRevision())
+	return nil
+}
+
+// lookAgain lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
+// record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
+func (k *Keeper) lookAgain(f *facts) {
+	const atLeast, until = time.Second, 5 * time.Minute
+	if age := time.Since(f.rec.GetPublishedAt().AsTime()).Abs(); age < until {
+		k.Queue.Later(f.key, max(age, atLeast))
+	}
+}

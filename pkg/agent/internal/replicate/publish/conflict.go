@@ -1,0 +1,51 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// RecordConflict adds the push that lost against the catalog's record to the list of conflicts, and keeps its
+// content under a hold. It must be called before the tag moves, so that the push is not lost if nobody
+// decides in time.
+func (p *Publisher) RecordConflict(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string,
+) error {
+	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, ours))
+	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, ours)
+	if errors.Is(err, registry.ErrNotFound) {
+		return nil // it is no longer complete, so nobody can choose it
+	}
+	if err != nil {
+		return fmt.Errorf("reading the push that lost: %w", err)
+	}
+	c := &catalogv1.Conflict{
+		Repository: ref.Repository, Tag: ref.Tag, Target: target, Site: p.Config.Site,
+		Winner: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(), Reason: reason,
+		PushedBy:   p.Refs.LastPush(ref).ActorOf(ours),
+		WinnerSite: rec.GetOrigin(), WinnerPushedAt: rec.GetPushedAt(), WinnerPublishedBy: rec.GetPublishedBy(),
+	}
+	if at := p.Refs.LastPush(ref).TimeOf(ours); !at.IsZero() {
+		c.PushedAt = timestamppb.New(at)
+	}
+	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
+		NoteConflict: &catalogv1.NoteConflict{Conflict: c, Current: true},
+	}})
+	if errors.Is(err, catalog.ErrConflict) {
+		return causes.ErrChanged // a newer revision may have resolved it
+	}
+	if err != nil {
+		return err
+	}
+	// List the conflict first, or a sweep in between removes a hold that nothing needs.
+	return p.Registry.Hold(ctx, ref.Repository, ours)
+}

@@ -1,0 +1,167 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A tag that vanishes from a registry of headquarters is deleted everywhere if the settings say so. First the
+// deletion is listed in the catalog for catalog.DeletionGrace. If it is one of many then, the catalog holds
+// it until an operator approves it, or has the tags restored.
+
+// PublishDeletion publishes the deletion of a tag that was missing in this registry at a time, as soon as that is
+// due. Until then, the deletion counts as unpublished.
+func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error {
+	ref := catalog.RefOf(rec)
+	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
+	if done, err := p.advanceDeletion(ctx, ref, rec, since); done || err != nil {
+		return p.endAttempt(ref, rec, "", err)
+	}
+	return nil
+}
+
+// advanceDeletion takes the next step of a deletion. It returns false while that is neither published nor held.
+func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, since time.Time) (done bool, err error) {
+	d := p.Desired.Catalog().Deletion(ref, p.Config.Site)
+	switch {
+	case d == nil:
+		if err := p.listDeletion(ctx, rec, false); err != nil {
+			return false, err
+		}
+		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
+	case d.GetRestore():
+		return true, p.restoreTag(ctx, ref, rec)
+	case d.GetHeld():
+		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Cause: causes.DeletionWaits(ref),
+			Reason: "it vanished from this registry, with many others; its deletion waits for approval: " +
+				"see 'fanoutctl deletions list' and publish.deleteLimit"})
+		return true, nil
+	default:
+		passed := time.Since(d.GetNotedAt().AsTime())
+		if left := graceLeft(passed); left > 0 {
+			p.Queue.Later(queue.KeyOf(ref), left)
+			break
+		}
+		got, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
+		if errors.Is(err, catalog.ErrHeld) && passed > 0 && passed < 2*catalog.DeletionGrace {
+			// The leader's clock is a little behind, or the deletion was held a moment ago.
+			p.Queue.Later(queue.KeyOf(ref), time.Second)
+			break
+		}
+		if errors.Is(err, catalog.ErrHeld) {
+			// A leader with a wrong clock may have listed the deletion. Then this lists it again, else it
+			// changes nothing.
+			if err := p.listDeletion(ctx, rec, false); err != nil {
+				return false, err
+			}
+			p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
+			break
+		}
+		if err != nil {
+			return false, err
+		}
+		return true, p.Refs.Delivered(p.Desired.Project(got), since)
+	}
+	p.Refs.Done(ref, rec.GetRevision())
+	return false, nil
+}
+
+// graceLeft returns how long a deletion still waits that was listed some time ago. If it was listed in the
+// future, the leader's clock was wrong then, or this one is wrong now: the catalog decides.
+func graceLeft(passed time.Duration) time.Duration {
+	if passed < 0 {
+		return 0
+	}
+	return max(0, catalog.DeletionGrace-passed)
+}
+
+// ListLapse lists that this registry has deleted the tag of a record, and that this is not propagated.
+func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error {
+	return p.listDeletion(ctx, rec, true)
+}
+
+// listDeletion lists the deletion of a ref at this site in the catalog, if it is not listed yet.
+func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, expires bool) error {
+	ref := catalog.RefOf(rec)
+	deletion := &catalogv1.NoteDeletion{Repository: ref.Repository, Tag: ref.Tag, Site: p.Config.Site,
+		Expect: rec.GetRevision(), Expires: expires}
+	err := p.Node.Change(ctx, p.Actor(ref), &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}})
+	if errors.Is(err, catalog.ErrConflict) {
+		return causes.ErrChanged
+	}
+	if err != nil {
+		return fmt.Errorf("list the deletion of %s: %w", ref, err)
+	}
+	return nil
+}
+
+// restoreTag makes the registry show a tag again that vanished from it. The next time the ref is reconciled,
+// the deletion is withdrawn.
+func (p *Publisher) restoreTag(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
+	if err := p.Deliverer.Deliver(ctx, rec, ""); err != nil {
+		return err
+	}
+	p.Queue.Add(queue.KeyOf(ref))
+	return nil
+}
+
+// EndDeletion ends the listed deletion of a tag that is missing here, since deletions are no longer
+// published. The tag stays missing unless an operator had it restored.
+func (p *Publisher) EndDeletion(ctx context.Context, rec *catalogv1.Record) error {
+	ref := catalog.RefOf(rec)
+	if p.Desired.Catalog().Deletion(ref, p.Config.Site).GetRestore() {
+		return p.restoreTag(ctx, ref, rec)
+	}
+	return p.WithdrawDeletion(ctx, ref)
+}
+
+// WithdrawDeletion removes this site's deletion of a ref from the list.
+func (p *Publisher) WithdrawDeletion(ctx context.Context, ref catalog.Ref) error {
+	if err := p.Node.Change(ctx, p.Actor(ref), unlist(ref, p.Config.Site)); err != nil {
+		return fmt.Errorf("withdraw the deletion of %s: %w", ref, err)
+	}
+	return nil
+}
+
+// unlist returns the change that removes a site's deletion of a ref from the list.
+func unlist(ref catalog.Ref, site string) *catalogv1.Change {
+	return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
+		Repository: ref.Repository, Tag: ref.Tag, Site: site,
+	}}}
+}
+
+// HeldDeletions returns how many of this site's deletions wait for an operator's approval.
+func (p *Publisher) HeldDeletions() int {
+	return p.Desired.Catalog().CountDeletions(func(d *catalogv1.Deletion) bool {
+		return d.GetSite() == p.Config.Site && d.GetHeld() && !d.GetRestore()
+	})
+}
+
+// DropOrphaned removes the deletions of sites from the list that were removed from the tree: no agent there
+// would ever complete them. It does nothing except at the root of headquarters.
+func (p *Publisher) DropOrphaned(ctx context.Context) error {
+	snap := p.Desired.Catalog()
+	orphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
+	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(orphaned) == 0 {
+		return nil
+	}
+	for d := range snap.AllDeletions() {
+		if !orphaned(d) {
+			continue
+		}
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		if err := p.Node.Change(ctx, "fanout", unlist(ref, d.GetSite())); err != nil {
+			return fmt.Errorf("drop the deletions of the removed site %s: %w", d.GetSite(), err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,173 @@
+package publish
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/tagorder"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// A record gets its place among the releases of its repository from a time: see catalog.CompareAge. That is never
+// the time at which the tag was found. A tag without a time of its own takes that of a neighbour, so that the order
+// of versions decides.
+
+// foundTogether is how long after a push without a notification another one may still have come before it.
+const foundTogether = 5 * time.Minute
+
+// dateTimeout bounds the requests for the time of one push.
+const dateTimeout = 5 * time.Second
+
+// undated is the time of a release that is older than all others, as far as anybody knows.
+var undated = time.Unix(0, 0)
+
+// orderedAt returns ordered_at for the image that a tag shows. pushed is the time in the notification, or zero. The
+// result is zero if the catalog needs none.
+func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest string, pushed time.Time) (time.Time, error) {
+	snap := p.Desired.Catalog()
+	if snap.Level() < catalog.LifecycleLevel || !catalog.IsRelease(ref.Tag) {
+		return time.Time{}, nil
+	}
+	// An error only leaves a time unknown. It must not keep a push from being published.
+	ctx, cancel := context.WithTimeout(ctx, dateTimeout)
+	defer cancel()
+	var built time.Time
+	if pushed.IsZero() {
+		pushed, _ = p.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
+	}
+	if pushed.IsZero() {
+		built, _ = p.buildTime(ctx, ref.Repository, digest)
+	}
+	st, err := p.Refs.Stored(ref)
+	if err != nil {
+		return time.Time{}, err
+	}
+	others := releases(snap.Releases(ref.Repository))
+	switch own, old := cmp.Or(pushed, built), st.Existing || st.IsOld() && st.Base == digest; {
+	case old && own.IsZero() && p.endsUndated(ctx, ref.Repository):
+		return others.byVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
+	case old && own.IsZero():
+		return others.byVersion(ref.Tag, undated), nil
+	case old:
+		return own, nil
+	case own.IsZero(), pushed.IsZero() && others.shareDate(built, digest):
+		return others.onTop(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
+	default:
+		return others.behindEqual(ref.Tag, own), nil
+	}
+}
+
+// highestVersion is what endsUndated found last. Old tags are published repository by repository.
+type highestVersion struct {
+	repo    string
+	undated bool
+}
+
+// endsUndated reports whether the highest version in a repository has no date, as after a change to reproducible
+// builds. Then old tags without a date are newer than those with one, whichever are published first.
+func (p *Publisher) endsUndated(ctx context.Context, repo string) bool {
+	if last := p.highest.Load(); last != nil && last.repo == repo {
+		return last.undated
+	}
+	highest := catalog.Ref{Repository: repo}
+	for tag, err := range p.Registry.Tags(ctx, repo) {
+		if err != nil {
+			return false
+		}
+		if tag != "latest" && tagorder.Compare(tag, highest.Tag) > 0 && !registry.IsHoldTag(tag) {
+			highest.Tag = tag
+		}
+	}
+	found := &highestVersion{repo: repo}
+	if highest.Tag != "" {
+		digest, err := p.Registry.Observe(ctx, highest)
+		if err != nil || digest == "" {
+			return false
+		}
+		built, err := p.buildTime(ctx, repo, digest)
+		if err != nil {
+			return false
+		}
+		found.undated = built.IsZero()
+	}
+	p.highest.Store(found)
+	return found.undated
+}
+
+// releases are the records of a repository.
+type releases iter.Seq[*catalogv1.Record]
+
+// byVersion places a tag from before fanout at a time or after the lower versions, but not after a higher one.
+func (all releases) byVersion(tag string, from time.Time) time.Time {
+	at, limit := cmp.Or(from, undated), time.Time{}
+	for rec := range all {
+		t := catalog.OrderedAt(rec)
+		if !t.After(undated) {
+			continue
+		}
+		if c := tagorder.Compare(rec.GetTag(), tag); c < 0 && t.After(at) {
+			at = t
+		} else if c > 0 && (limit.IsZero() || t.Before(limit)) {
+			limit = t
+		}
+	}
+	if !limit.IsZero() && limit.Before(at) {
+		return limit
+	}
+	return at
+}
+
+// onTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
+// that are found together get the same time.
+func (all releases) onTop(tag string, notBefore time.Time) time.Time {
+	at, together := undated, false
+	if notBefore.After(at) {
+		at = notBefore
+	}
+	for rec := range all {
+		if t := catalog.OrderedAt(rec); !t.Before(at) {
+			found := rec.GetPushedAt() == nil && time.Since(rec.GetPublishedAt().AsTime()) < foundTogether
+			at, together = t, found || together && t.Equal(at)
+		}
+	}
+	if together && tagorder.IsVersion(tag) {
+		return at
+	}
+	return at.Add(time.Nanosecond)
+}
+
+// shareDate reports whether another image has the same date, as with reproducible builds.
+func (all releases) shareDate(date time.Time, digest string) bool {
+	for rec := range all {
+		if isAt(rec, date) && rec.GetTarget().GetDigest() != digest {
+			return true
+		}
+	}
+	return false
+}
+
+// behindEqual places a new push after those of the same time, unless its version can decide. Harbor's notifications
+// have whole seconds.
+func (all releases) behindEqual(tag string, own time.Time) time.Time {
+	if tagorder.IsVersion(tag) {
+		return own
+	}
+	at := own
+	for rec := range all {
+		if t := catalog.OrderedAt(rec); isAt(rec, own) && !t.Before(at) {
+			at = t.Add(time.Nanosecond)
+		}
+	}
+	return at
+}
+
+// isAt reports whether a record has a time, or was placed just after it.
+func isAt(rec *catalogv1.Record, t time.Time) bool {
+	d := catalog.OrderedAt(rec).Sub(t)
+	return d >= 0 && d < time.Millisecond
+}

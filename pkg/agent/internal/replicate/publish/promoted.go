@@ -1,0 +1,71 @@
+package publish
+
+import (
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// An image can be promoted into another repository, and be signed in the first one after that. While the ref from which it was
+// promoted has the image, its record gets the referrer, and the rollouts pass it on. Later, nothing in the catalog says that the
+// first repository has the image. So the refs that show it are compared with that repository, too.
+
+// promotedFrom returns the refs in other repositories from which an image was promoted into a repository, and which have others now.
+func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
+	snap := p.Desired.Catalog()
+	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), func(source catalog.Ref) bool {
+		rec, _ := snap.Get(source)
+		return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+	})
+}
+
+// queuePromoted queues the refs in other repositories that show an image with a manifest which was promoted there.
+func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
+	snap, images := p.Desired.Catalog(), map[string]map[string]bool{}
+	for _, x := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
+		if x.From.Repository != repo {
+			continue
+		}
+		if images[x.To.Repository] == nil {
+			images[x.To.Repository] = map[string]bool{}
+		}
+		images[x.To.Repository][x.Target.GetDigest()] = true
+	}
+	for to, promoted := range images {
+		for rec := range snap.Repository(to) {
+			if slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }) &&
+				p.Content.IsUnder(ctx, rec, subject) {
+				p.Queue.Add(queue.Key{Repository: to, Tag: rec.GetTag()})
+			}
+		}
+	}
+}
+
+// referrersElsewhere returns the referrers of a ref's image, up to room that its record does not have, which are in the
+// repositories from which it was promoted.
+func (p *Publisher) referrersElsewhere(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, room int,
+) (found []*catalogv1.Descriptor, err error) {
+	for _, from := range p.promotedFrom(ref.Repository, rec.GetTarget().GetDigest()) {
+		there, err := p.FindReferrers(ctx, from, manifests, rec.GetReferrers(), room-len(found))
+		switch {
+		case err == nil:
+			for _, d := range there.Found {
+				if !slices.ContainsFunc(found, func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }) {
+					found = append(found, d)
+				}
+			}
+		case ctx.Err() != nil, p.isRegistryDown(err):
+			return nil, err
+		default: // such as a repository that may no longer be read, which must not keep back what is here
+			p.Logger.Warn("signatures were not looked for where an image was promoted from", "ref", ref.String(),
+				"repository", from.Repository, "error", err)
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,84 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// ManifestPushed handles the notification of a manifest without a tag. If the manifest refers to something in
+// the catalog, the refs of that are queued.
+func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) error {
+	asked := time.Now()
+	m, err := p.Registry.Manifest(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNotFound) {
+		return p.manifestDeleted(ctx, repo, digest) // or it is not shown yet: see announced.go
+	}
+	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
+		return err
+	}
+	p.Announced.NoteShown(queue.Key{Repository: repo, Digest: digest}, digest, asked)
+	if err != nil {
+		return nil
+	}
+	push, err := registry.ParseManifest(m)
+	if err != nil || push.Subject == nil {
+		return nil // it refers to nothing
+	}
+	p.pushedReferrers.add(repo, push.Subject.GetDigest(), &catalogv1.Descriptor{
+		MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content)), ArtifactType: push.ArtifactType,
+	})
+	p.Registry.NoteSubject(repo, push.Subject.GetDigest())
+	p.subjectChanged(ctx, repo, push.Subject.GetDigest())
+	return nil
+}
+
+// pushedReferrers are referrers that were pushed to this registry, by subject.
+type pushedReferrers struct {
+	mu    sync.Mutex
+	by    map[string][]*catalogv1.Descriptor
+	count int
+}
+
+// maxPushedReferrers bounds pushedReferrers. Referrers that the registry lists are found without it.
+const maxPushedReferrers = 10_000
+
+func (n *pushedReferrers) add(repo, subject string, d *catalogv1.Descriptor) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	k := repo + "@" + subject
+	if slices.ContainsFunc(n.by[k], func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }) {
+		return
+	}
+	if n.by == nil || n.count >= maxPushedReferrers {
+		n.by, n.count = map[string][]*catalogv1.Descriptor{}, 0
+	}
+	n.by[k] = append(n.by[k], d)
+	n.count++
+}
+
+func (n *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.by[repo+"@"+subject])
+}
+
+// subjectChanged queues the refs whose records contain a manifest.
+func (p *Publisher) subjectChanged(ctx context.Context, repo, subject string) {
+	for rec := range p.Desired.Catalog().Repository(repo) {
+		if !catalog.Tombstone(rec) && p.Content.IsUnder(ctx, rec, subject) {
+			p.Queue.Add(queue.Key{Repository: repo, Tag: rec.GetTag()})
+		}
+	}
+	if p.Config.Headquarters() {
+		p.queuePromoted(ctx, repo, subject)
+	}
+}

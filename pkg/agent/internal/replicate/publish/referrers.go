@@ -1,0 +1,254 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Referrers are checked one by one. If one can't be published, the image and the other referrers are
+// published all the same. It is reported as an unpublished push, and tried again.
+//
+// triesBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the
+// registry. Most such errors are temporary, and then the image is published with all its signatures.
+const triesBeforeLeftOut = 3
+
+// referrers are the referrers of some manifests in this registry, and the referrers of those.
+type referrers struct {
+	Found  []*catalogv1.Descriptor // those that can be carried, sorted by digest
+	Listed map[string]bool         // all that are listed, by digest
+	unread bool                    // a list could not be read whole: what is not listed may be there all the same
+	Out    causes.LeftOutError
+}
+
+// FindReferrers returns the referrers of manifests, and the referrers of those, from the registry's lists and
+// from notifications. It reads the known ones first, then up to room others: of each generation those with
+// the lowest digests.
+func (p *Publisher) FindReferrers(
+	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, room int,
+) (*referrers, error) {
+	r := &referrers{Listed: map[string]bool{}}
+	isKnown, seen := map[string]bool{}, map[string]bool{}
+	for _, d := range known {
+		isKnown[d.GetDigest()] = true
+	}
+	for len(manifests) > 0 {
+		listed, err := p.listReferrers(ctx, ref, manifests, r)
+		if err != nil {
+			return nil, err
+		}
+		var old, fresh []*catalogv1.Descriptor
+		for _, d := range listed {
+			switch {
+			case seen[d.GetDigest()]:
+			case isKnown[d.GetDigest()]:
+				old = append(old, d)
+			default:
+				fresh = append(fresh, d)
+			}
+			seen[d.GetDigest()] = true
+		}
+		if manifests, err = p.readReferrers(ctx, ref, old, r); err != nil {
+			return nil, err
+		}
+		for room > 0 && len(fresh) > 0 {
+			n, had := min(room, len(fresh)), len(r.Found)
+			more, err := p.readReferrers(ctx, ref, fresh[:n], r)
+			if err != nil {
+				return nil, err
+			}
+			manifests, fresh, room = append(manifests, more...), fresh[n:], room-(len(r.Found)-had)
+		}
+		r.Out.Surplus += len(fresh)
+	}
+	slices.SortFunc(r.Found, byDigest)
+	return r, nil
+}
+
+func byDigest(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) }
+
+// listReferrers returns the referrers of manifests, sorted by digest.
+func (p *Publisher) listReferrers(
+	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, r *referrers,
+) (all []*catalogv1.Descriptor, err error) {
+	subjects, err := p.Registry.SubjectNames(ref.Repository, manifests)
+	if err != nil {
+		return nil, err
+	}
+	lists, errs := make([]registry.ReferrerList, len(subjects)), make([]error, len(subjects))
+	err = wait.Each(ctx, len(subjects), func(ctx context.Context, i int) (err error) {
+		lists[i], err = p.Registry.ListReferrers(ctx, ref.Repository, subjects[i])
+		if err != nil && p.concernsOne(ctx, ref, err) {
+			errs[i], err = fmt.Errorf("the list of referrers of %s: %w", subjects[i], err), nil
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for i, list := range lists {
+		if errs[i] != nil {
+			r.Out.Reasons, r.unread = append(r.Out.Reasons, errs[i]), true
+		}
+		r.Out.Reasons = append(r.Out.Reasons, list.Invalid...)
+		r.unread = r.unread || list.Partial
+		for _, d := range list.Referrers {
+			r.Listed[d.GetDigest()] = true
+		}
+		all = append(all, list.Referrers...)
+		// A pushed referrer may be missing in the fallback tag, which clients and this agent write at the same time.
+		all = append(all, p.pushedReferrers.get(ref.Repository, subjects[i])...)
+	}
+	slices.SortStableFunc(all, byDigest)
+	return all, nil
+}
+
+// readReferrers adds the complete referrers to r.Found, and returns the manifests under them. A list may name
+// referrers that no longer exist, because the registry does not maintain fallback tags.
+func (p *Publisher) readReferrers(
+	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, r *referrers,
+) (manifests []registry.Manifest, err error) {
+	closures, errs := make([]registry.Closure, len(list)), make([]error, len(list))
+	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
+		done, err := p.Content.Heavy.Take(ctx, list[i].GetSize())
+		if err != nil {
+			return err
+		}
+		defer done()
+		var target *catalogv1.Descriptor
+		target, closures[i], err = p.Content.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
+		switch {
+		case err == nil:
+		case target == nil && errors.Is(err, registry.ErrNotFound):
+			errs[i], err = errGone, nil
+		case p.concernsOne(ctx, ref, err):
+			errs[i], err = fmt.Errorf("referrer %s: %w", list[i].GetDigest(), err), nil
+			var size *causes.SizeError
+			if errors.As(errs[i], &size) {
+				errs[i] = errors.New("referrer: " + size.What()) // not the advice to build the image again
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for i, d := range list {
+		switch {
+		case errs[i] == nil:
+			r.Found = append(r.Found, d)
+			manifests = append(manifests, closures[i].Manifests...)
+		case !errors.Is(errs[i], errGone):
+			r.Out.Reasons = append(r.Out.Reasons, errs[i])
+		}
+	}
+	return manifests, nil
+}
+
+// errGone means that a listed manifest is no longer in the registry.
+var errGone = errors.New("gone")
+
+// concernsOne reports whether an error is about one referrer or list alone. After other errors, such as those
+// of a failing registry, the whole ref is tried again.
+func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error) bool {
+	switch {
+	case ctx.Err() != nil:
+		return false
+	case errors.Is(err, registry.ErrNotFound):
+		return true
+	case !errors.As(err, new(*registry.Error)):
+		return source.InvalidContent(err)
+	case p.Queue.Failures(queue.KeyOf(ref)) < triesBeforeLeftOut:
+		return false
+	}
+	_, err = p.Registry.Resolve(ctx, ref.Repository, ref.Tag)
+	return err == nil
+}
+
+// ReferrersOf returns the referrers that a ref's record would get if an image were published under it. manifests are
+// those of the image.
+func (p *Publisher) ReferrersOf(
+	ctx context.Context, ref catalog.Ref, digest string, manifests []registry.Manifest,
+) ([]*catalogv1.Descriptor, error) {
+	here, err := p.FindReferrers(ctx, ref, manifests, nil, p.ReferrersLeft(ref, digest))
+	if err != nil {
+		return nil, err
+	}
+	return here.Found, nil
+}
+
+// ReferrersLeft returns how many more referrers fit into the record of a ref if a target is published under
+// it.
+func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
+	snap := p.Desired.Catalog()
+	raw, _ := snap.Get(ref)
+	return snap.ReferrersLeft(raw, target)
+}
+
+// PublishReferrers adds referrers of the target to a record if this registry has them and the record does
+// not. Otherwise it returns the record's referrers that the registry does not list. If some referrers can't
+// be published, the error is a *LeftOutError, and the other results are valid. It does nothing for a deleted
+// record, whose content may never have been here.
+func (p *Publisher) PublishReferrers(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
+) (changed bool, unlisted []*catalogv1.Descriptor, err error) {
+	if rec.GetDeleted() || catalog.Optional(rec) {
+		return false, nil, nil
+	}
+	defer func() { p.referrersPublished(ref, rec, err) }()
+	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
+	if err != nil {
+		return false, nil, err
+	}
+	digest := rec.GetTarget().GetDigest()
+	here, err := p.FindReferrers(ctx, ref, closure.Manifests, rec.GetReferrers(), p.ReferrersLeft(ref, digest))
+	if err != nil {
+		return false, nil, err
+	}
+	known := map[string]bool{}
+	for _, d := range rec.GetReferrers() {
+		known[d.GetDigest()] = true
+	}
+	isKnown := func(d *catalogv1.Descriptor) bool { return known[d.GetDigest()] }
+	fresh := slices.DeleteFunc(here.Found, isKnown)
+	for _, d := range fresh {
+		known[d.GetDigest()] = true
+	}
+	elsewhere, err := p.referrersElsewhere(ctx, ref, rec, closure.Manifests, p.ReferrersLeft(ref, digest)-len(fresh))
+	if err != nil {
+		return false, nil, err
+	}
+	fresh = append(fresh, slices.DeleteFunc(elsewhere, isKnown)...)
+	if len(fresh) == 0 {
+		if !here.Out.Empty() {
+			here.Out.Revision = rec.GetRevision()
+			err = &here.Out
+		}
+		return false, here.unlisted(rec), err
+	}
+	actor := p.Actor(ref)
+	propose := func(ctx context.Context) (*catalogv1.Record, error) {
+		return p.Propose(ctx, ref, rec, rec.GetTarget(), fresh, p.Config.Site, rec.GetPushedAt().AsTime(), actor)
+	}
+	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
+	if err != nil {
+		return false, nil, err
+	}
+	p.Events.Normal("ReferrersPublished", ref.String(),
+		fmt.Sprintf("%s, revision %d", phrase.Count(len(fresh), "new referrer"), got.GetRevision()))
+	p.Queue.Add(queue.KeyOf(ref))
+	return true, nil, nil
+}

@@ -1,0 +1,117 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// PublishPush publishes the digest that the tag of a ref showed at a time. Until that succeeds, the push counts
+// as unpublished.
+func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, seen time.Time) error {
+	pushed := p.Refs.LastPush(ref).TimeOf(ours)
+	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: ours, At: pushed})
+	_, err := p.Publish(ctx, ref, ours, rec, p.ActorOf(ref, ours), seen)
+	if err == nil && pushed.IsZero() {
+		p.pushMissed()
+	}
+	return p.endAttempt(ref, rec, ours, err)
+}
+
+// endAttempt ends an attempt to publish a change of a tag, which has the error err.
+func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, ours string, err error) error {
+	if err = p.leaveUnderRollout(ref, rec, ours, err); err == nil {
+		p.Refs.EndPublish(ref, ours)
+	}
+	return err
+}
+
+// leaveUnderRollout handles the error of a publish that a rollout prevents: the registry is left as it was
+// changed, and the change is published when the rollout has ended. It returns other errors unchanged.
+func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ours string, err error) error {
+	if !errors.Is(err, catalog.ErrUnderRollout) {
+		return err
+	}
+	what := "pushed here"
+	if ours == "" {
+		what = "deleted here"
+	}
+	why := fmt.Sprintf("%s; it is published when the rollout has ended: %v", what, err)
+	p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Shows: ours, Reason: why,
+		Cause: causes.UnderRollout(what), Pushed: true})
+	p.Events.Warning("UnderRollout", ref.String(), why)
+	p.Refs.Park(ref, refs.UntilRolloutEnds)
+	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
+		p.Queue.Later(queue.KeyOf(ref), time.Second)
+	}
+	return nil
+}
+
+// NoteUnread reports what is unknown after headquarters' registry failed to show a tag: whether a push that
+// it reported is still there, or whether there is a newer one. If the registry does not answer at all, the
+// site's health reports that instead.
+func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error) {
+	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
+		return
+	}
+	last := p.Refs.LastPush(ref)
+	noNews := last.Digest == "" || !last.At.After(st.At) || last.Digest == st.Base ||
+		last.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), last.Digest)
+	waits := p.Refs.Unpublished(ref)
+	switch {
+	case !noNews && (waits.GetReferrers() || waits.GetUnread() || last.At.After(waits.GetSince().AsTime())):
+		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: last.Digest, At: last.At})
+	case waits != nil && !waits.GetReferrers(): // keep what is reported
+	case rec != nil && !p.isRegistryDown(err):
+		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Unread: true})
+	}
+}
+
+// isRegistryDown reports whether the registry does not answer at all, so that an error is not about one ref.
+func (p *Publisher) isRegistryDown(err error) bool {
+	return p.Checks.State().Err != nil || errors.Is(err, registry.ErrUnavailable)
+}
+
+// referrersPublished notes the result of an attempt to publish new referrers. The image is delivered even if
+// its signatures are not published.
+func (p *Publisher) referrersPublished(ref catalog.Ref, rec *catalogv1.Record, err error) {
+	switch {
+	case err == nil:
+		p.Refs.EndPublishReferrers(ref)
+	case errors.Is(err, causes.ErrChanged), p.isRegistryDown(err):
+	default:
+		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: rec.GetTarget().GetDigest(), Referrers: true})
+	}
+}
+
+// DescribeUnpublished describes the unpublished push of a ref, which is one of n.
+func DescribeUnpublished(id string, p *treev1.PendingRef, n int) string {
+	what := "a push to %s is not published"
+	switch {
+	case p.GetUnread():
+		what = "newer pushes to %s are not known"
+	case p.GetReferrers():
+		what = "new referrers of %s are not published"
+	case p.GetDigest() == "":
+		what = "the deletion of %s is not published"
+	}
+	s := fmt.Sprintf(what, id) + ": " + causes.Reason(p)
+	if p.GetNextAttempt() != nil {
+		s += "; next attempt at " + p.GetNextAttempt().AsTime().Format(time.TimeOnly) + " UTC"
+	}
+	if n > 1 {
+		s += fmt.Sprintf("; %d more", n-1)
+	}
+	return s
+}

@@ -1,0 +1,62 @@
+package queue
+
+import "time"
+
+// A key costs memory, and so does its pending ref. So those that may find a million keys at once add them one
+// repository at a time, as the queue drains. Pushes never wait for that.
+
+// defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
+const defaultBacklog = 2_000
+
+func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.timers) }
+
+// Full reports whether the queue has as many keys as a backlog may add.
+func (q *Queue) Full() bool {
+	if q.InLine() >= q.Backlog {
+		return true
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.lenLocked() >= q.Backlog
+}
+
+// Admits reports whether a backlog may add the keys of another repository. Keys that fail must not hold up the rest. So
+// a queue that is full because of them admits one repository a second.
+func (q *Queue) Admits() bool {
+	if q.InLine() >= q.Backlog {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.lenLocked() < q.Backlog {
+		return true
+	}
+	if q.lenLocked()-len(q.failed) >= q.Backlog || time.Since(q.admitted) < time.Second {
+		return false
+	}
+	q.admitted = time.Now()
+	return true
+}
+
+// Prompted returns the keys that are queued, processed or waiting, except those of the sweep.
+func (q *Queue) Prompted() (keys []Key) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	add := func(k Key, why Cause) {
+		if why == Prompted {
+			keys = append(keys, k)
+		}
+	}
+	for _, entries := range []map[Key]entry{q.queued, q.active} {
+		for k, e := range entries {
+			add(k, e.why)
+		}
+	}
+	for k, why := range q.again {
+		add(k, why)
+	}
+	for k, w := range q.timers {
+		add(k, w.why)
+	}
+	return keys
+}

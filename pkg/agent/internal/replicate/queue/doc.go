@@ -1,0 +1,2 @@
+// Package queue has the refs that a site must compare with their records.
+package queue

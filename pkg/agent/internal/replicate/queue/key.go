@@ -1,0 +1,15 @@
+package queue
+
+import (
+	"context"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// KeyOf returns the key of a ref.
+func KeyOf(ref catalog.Ref) Key { return Key{Repository: ref.Repository, Tag: ref.Tag} }
+
+// Reserve keeps the workers away from a ref until release is called. It first waits for a worker that has it.
+func (q *Queue) Reserve(ctx context.Context, ref catalog.Ref) (release func(), err error) {
+	return func() { q.Done(KeyOf(ref), 0) }, q.Take(ctx, KeyOf(ref))
+}

@@ -1,0 +1,117 @@
+package seed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+var (
+	errAbsent = errors.New("the disk does not have the blob")
+	errClient = errors.New("the client does not answer")
+)
+
+// disk is the disk at the other end of an import. It is safe for concurrent use.
+type disk struct {
+	stream importStream
+	turn   wait.Lock // held from a question until its answer
+}
+
+// report sends a message that has no answer.
+func (d *disk) report(ctx context.Context, m *seedv1.ImportSeedResponse) error {
+	if err := d.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer d.turn.Unlock()
+	return d.stream.Send(m)
+}
+
+// blob is a blob on a disk, as a registry.BlobSource. It keeps one part in memory, so it needs no spool. It returns the
+// last part only if the digest is right, so that no registry can commit a damaged blob.
+type blob struct {
+	ctx  context.Context
+	disk *disk
+	ref  string
+	desc *catalogv1.Descriptor
+
+	part   []byte
+	start  int64 // of part
+	hash   hash.Hash
+	hashed int64
+}
+
+// ask reads a range from the disk.
+func (b *blob) ask(off, length int64) ([]byte, error) {
+	if err := b.disk.turn.Lock(b.ctx); err != nil {
+		return nil, err
+	}
+	defer b.disk.turn.Unlock()
+	var answer *seedv1.ImportSeedRequest
+	err := b.disk.stream.Send(&seedv1.ImportSeedResponse{
+		Kind: seedv1.ImportSeedResponse_KIND_READ, Ref: b.ref, Blob: b.desc, Offset: off, Length: length,
+	})
+	if err == nil {
+		answer, err = b.disk.stream.Recv()
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("%w: %w", errClient, err)
+	case answer.GetAbsent():
+		return nil, errAbsent
+	case int64(len(answer.GetData())) != length:
+		return nil, fmt.Errorf("%w as asked: it sent %d bytes instead of %d", errClient, len(answer.GetData()), length)
+	}
+	return answer.GetData(), nil
+}
+
+// Size implements registry.BlobSource.
+func (b *blob) Size() int64 { return b.desc.GetSize() }
+
+// Wait implements registry.BlobSource.
+func (b *blob) Wait(_ context.Context, off int64) (int64, error) { return b.Size() - off, nil }
+
+// ReadAt implements registry.BlobSource. An upload may go back, but it never skips bytes.
+func (b *blob) ReadAt(p []byte, off int64) (n int, err error) {
+	for n < len(p) {
+		at := off + int64(n)
+		if at >= b.Size() {
+			return n, io.EOF
+		}
+		if start := at - at%partSize; b.part == nil || start != b.start {
+			if err := b.load(start); err != nil {
+				return n, err
+			}
+		}
+		n += copy(p[n:], b.part[at-b.start:])
+	}
+	return n, nil
+}
+
+func (b *blob) load(start int64) error {
+	b.part = nil
+	part, err := b.ask(start, min(partSize, b.Size()-start))
+	if err != nil {
+		return err
+	}
+	if start == 0 {
+		b.hash, b.hashed = digests.New(b.desc.GetDigest()), 0
+	}
+	if start == b.hashed {
+		b.hash.Write(part)
+		b.hashed += int64(len(part))
+	}
+	if start+int64(len(part)) == b.Size() && digests.Sum(b.hash) != b.desc.GetDigest() {
+		return registry.ErrDigest
+	}
+	b.part, b.start = part, start
+	return nil
+}

@@ -1,0 +1,186 @@
+package seed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// parallelBlobs is the number of blobs that are read from a disk at a time.
+const parallelBlobs = 4
+
+type importStream = grpc.BidiStreamingServer[seedv1.ImportSeedRequest, seedv1.ImportSeedResponse]
+
+// ImportSeed implements the SeedService.
+func (s *Service) ImportSeed(stream importStream) error {
+	other, ctx, err := s.at(stream.Context(), s.importer())
+	if err != nil {
+		return err
+	}
+	if other != nil {
+		to, err := other.ImportSeed(ctx)
+		if err != nil {
+			return err
+		}
+		go func() { // it ends with the call, whose error comes from the other direction
+			_ = copyStream(stream.Recv, to.Send)
+			_ = to.CloseSend()
+		}()
+		return copyStream(to.Recv, stream.Send)
+	}
+	needs, err := s.needsHere()
+	if err != nil {
+		return err
+	}
+	im := &session{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
+	defer func() {
+		s.Content.Fetcher.NoteImport()
+		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", caller(ctx),
+			phrase.Count(im.blobs, "blob"), phrase.Bytes(im.bytes)))
+	}()
+	for _, n := range needs {
+		// An import takes hours, so the record may have changed.
+		if n.raw, _ = s.Desired.Record(catalog.RefOf(n.raw)); n.raw == nil || !s.lacksHere(n.raw) {
+			continue
+		}
+		for _, t := range targets(s.Node.Catalog(), n.raw) {
+			if err := im.putImage(ctx, n, t); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// session is the import of one disk.
+type session struct {
+	*Service
+	disk *disk
+
+	mu       sync.Mutex
+	unusable map[string]bool // blobs that the disk lacks, or that are damaged there
+	blobs    int             // that were imported
+	bytes    int64
+}
+
+// putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
+func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
+	ref, blobs := catalog.RefOf(n.raw), map[string]*catalogv1.Descriptor{}
+	for _, root := range roots(t) {
+		p, _ := im.partsOf(ctx, n.raw, root, n.lacking) // the list of what is left names the error
+		for _, b := range slices.Concat(p.blobs, p.foreign) {
+			blobs[b.GetDigest()] = b
+		}
+	}
+	repo, err := im.place(ctx, n.raw, t.Descriptor.GetDigest())
+	if err != nil {
+		return im.refused(ctx, ref, nil, err)
+	}
+	present := map[string]int64{}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(parallelBlobs)
+	for _, b := range blobs {
+		g.Go(func() error {
+			has, err := im.putBlob(gctx, ref, repo, b)
+			if has {
+				im.mu.Lock()
+				defer im.mu.Unlock()
+				present[b.GetDigest()] = b.GetSize()
+			}
+			return err
+		})
+	}
+	err = g.Wait()
+	if len(present) == 0 {
+		return err
+	}
+	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
+	im.Refs.Interrupt(ref)
+	for digest := range present {
+		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
+	}
+	return err
+}
+
+// place returns the repository into which a delivery puts the content of an image.
+func (im *session) place(ctx context.Context, raw *catalogv1.Record, digest string) (string, error) {
+	frozen, _ := im.Desired.Frozen(raw)
+	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(raw, im.Config.Group)) {
+		return im.Registry.PlaceAhead(ctx, raw.GetRepository(), digest)
+	}
+	return raw.GetRepository(), nil
+}
+
+// putBlob reports whether the disk has a blob, and the repository has it now. An error ends the import.
+func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
+	im.mu.Lock()
+	unusable := im.unusable[b.GetDigest()]
+	im.mu.Unlock()
+	if unusable {
+		return false, nil
+	}
+	read, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
+	damaged := errors.Is(err, registry.ErrDigest)
+	im.mu.Lock()
+	if damaged || errors.Is(err, errAbsent) {
+		im.unusable[b.GetDigest()] = true
+	} else if read {
+		im.blobs, im.bytes = im.blobs+1, im.bytes+b.GetSize()
+	}
+	im.mu.Unlock()
+	switch {
+	case errors.Is(err, errAbsent):
+		return false, nil
+	case damaged:
+		return false, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_DAMAGED, Ref: ref.String(), Blob: b})
+	case err != nil:
+		return false, im.refused(ctx, ref, b, err)
+	case read:
+		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_IMPORTED, Ref: ref.String(), Blob: b})
+	}
+	return true, nil
+}
+
+// upload puts a blob of the disk into a repository, and reports whether its bytes were needed for that. It asks the
+// registry and not the store, because a garbage collection may have removed what an earlier import brought.
+func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool, err error) {
+	digest := b.desc.GetDigest()
+	if _, err := b.ask(0, 0); err != nil {
+		return false, err
+	}
+	if size, err := im.Registry.StatBlob(ctx, repo, digest); err == nil && size == b.Size() {
+		return false, nil
+	}
+	if err := im.Registry.EnsureRepository(ctx, repo); err != nil {
+		return false, err
+	}
+	from, _ := im.Content.Local.Store.BlobRepositories(digest)
+	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, from...)
+	return !mounted && err == nil, err
+}
+
+// refused reports an error of the registry, such as a full quota. It ends the import only if nothing else can succeed.
+func (im *session) refused(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
+	if errors.Is(err, errClient) || ctx.Err() != nil {
+		return err
+	}
+	if down := im.checkRegistry(ctx); down != nil {
+		return down
+	}
+	return im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_REFUSED, Ref: ref.String(), Blob: b,
+		Reason: fmt.Sprintf("the registry of %s did not take it: %s", im.Config.Site, wording.Error(err))})
+}

@@ -1,0 +1,154 @@
+package source
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// catchUpTime bounds how long a request waits for the record that it names.
+const catchUpTime = 3 * time.Second
+
+// AuthorizePeer returns an error unless the caller's TLS identity is that of a site and its group. People are no
+// sites, also those of the same group. Without TLS every caller is accepted.
+func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
+	if !tls {
+		return nil
+	}
+	id, ok := identity.PeerID(ctx)
+	if !ok {
+		return fmt.Errorf("%w: the caller has no TLS identity", transfer.ErrDenied)
+	}
+	if !id.IsSite() || id.Group != group || id.Site != site {
+		return fmt.Errorf("%w: %s claims to be site %q of group %q", transfer.ErrDenied, id, site, group)
+	}
+	return nil
+}
+
+// Authorize returns an error unless a site may read digests for a purpose: they must lie under a record in
+// the scope of its group. If far is set, manifests that are needed to find that out may come from other
+// sites. It is the Authorize of transfer.ServerConfig.
+func (srv *Server) Authorize(
+	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, far bool, digests ...string,
+) error {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil {
+		return err
+	}
+	if strings.HasPrefix(srv.Config.Group, c.GetGroup()+"/") {
+		return srv.authorizeAbove(ctx, p, digests...)
+	}
+	sameGroup := c.GetGroup() == srv.Config.Group
+	if !sameGroup && !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") {
+		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, c.GetGroup(), srv.Config.Group)
+	}
+	ref := refOf(p)
+	snap, rec := srv.waitForRevision(ctx, ref, p.GetRevision())
+	if rec.GetRevision() < p.GetRevision() {
+		return fmt.Errorf("%w: %s has not seen revision %d of %s yet",
+			transfer.ErrUnavailable, srv.Config.Site, p.GetRevision(), ref)
+	}
+	if !sameGroup {
+		group, ok := snap.Group(c.GetGroup())
+		if !ok || !catalog.MatchScope(group.GetDemand(), ref.Repository) {
+			return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
+		}
+	}
+	root := rootOf(rec, p.GetRoot())
+	if root == nil {
+		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
+	}
+	var elsewhere findManifest
+	if far || !sameGroup {
+		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
+			return srv.manifestFor(ctx, c, p, digest)
+		}
+	}
+	return srv.checkUnder(ctx, ref, root, digests, elsewhere)
+}
+
+// checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read
+// through elsewhere, if it is set.
+func (srv *Server) checkUnder(
+	ctx context.Context, ref catalog.Ref, root *catalogv1.Descriptor, digests []string, elsewhere findManifest,
+) error {
+	if srv.Node.Catalog().Purged(ref.Repository, root.GetDigest()) {
+		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, root.GetDigest())
+	}
+	set, err := srv.Local.closureWith(ctx, digests, root, func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := srv.manifestOr(ctx, ref.Repository, d, elsewhere)
+		return registry.Manifest(m), err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, root.GetDigest(), err)
+	}
+	for _, d := range digests {
+		if !set.has(d) {
+			return fmt.Errorf("%w: %s is not under %s of %s", transfer.ErrDenied, d, root.GetDigest(), ref)
+		}
+	}
+	return nil
+}
+
+// waitForRevision waits a moment until this member has a revision of a ref: the caller may have received it
+// earlier.
+func (srv *Server) waitForRevision(
+	ctx context.Context, ref catalog.Ref, revision uint64,
+) (*catalog.Snapshot, *catalogv1.Record) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
+	defer cancel()
+	changed, stop := srv.Node.Watch()
+	defer stop()
+	for {
+		snap := srv.Node.Catalog()
+		rec, ok := snap.Get(ref)
+		if ok && rec.GetRevision() >= revision {
+			return snap, rec
+		}
+		select {
+		case <-ctx.Done():
+			return snap, rec
+		case <-changed:
+		}
+	}
+}
+
+// rootOf returns the root of a record with a digest. Former targets count, too.
+func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
+	for _, d := range desired.Roots(rec) {
+		if d.GetDigest() == digest {
+			return d
+		}
+	}
+	for _, d := range rec.GetHistory() {
+		if d == digest {
+			return &catalogv1.Descriptor{Digest: d}
+		}
+	}
+	return nil
+}
+
+// authorizeAbove returns an error unless digests lie under a record of this group. A group above asks for
+// them when it has lost them, so its revision may be older or newer. It gets nothing that is outside of this
+// group's scope.
+func (srv *Server) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
+	ref := refOf(p)
+	rec, ok := srv.Node.Catalog().Get(ref)
+	root := rootOf(rec, p.GetRoot())
+	if !ok || root == nil {
+		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, p.GetRoot(), ref)
+	}
+	return srv.checkUnder(ctx, ref, root, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
+		return srv.nearbyManifest(ctx, p, digest)
+	})
+}

@@ -1,0 +1,121 @@
+package source
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/liveness"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// A parent that lost content which a site below still has gets it back through the tunnel that the child
+// keeps open. Requests go down only if no site of the group, or above it, has the content. They are for
+// complete blobs, and a request from above is never sent up again, so no two sites wait for each other.
+const (
+	// BelowScheme is the prefix of the address of a child group that is reached through its tunnel.
+	BelowScheme = "below:"
+	// findTimeout bounds the search for a site that has a blob.
+	findTimeout = liveness.Timeout / 2
+	// maxAsked is how many children are asked at the same time.
+	maxAsked = 8
+)
+
+// ChildrenWith returns the children whose scope includes a repository, in a random order.
+func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
+	snap := n.Node.Catalog()
+	var out []transfer.Source
+	for _, t := range n.Node.Tunnels() {
+		if g, ok := snap.Group(t.Group); ok && catalog.MatchScope(g.GetDemand(), repository) {
+			out = append(out, transfer.Source{Site: t.Site, Addr: BelowScheme + t.Group, Upstream: true})
+		}
+	}
+	n.Env.Rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
+	return out
+}
+
+// FindBelow returns children that have, or below which there is, a complete blob. It is the Resort of
+// transfer.Config: the fetcher calls it when no other source has the blob.
+func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
+	ctx, cancel := context.WithTimeout(ctx, findTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var found []transfer.Source
+	var g errgroup.Group
+	g.SetLimit(maxAsked)
+	for _, s := range n.ChildrenWith(req.Repository) {
+		if ctx.Err() != nil {
+			break
+		}
+		g.Go(func() error {
+			if len(n.withWholeBlob(ctx, req, []transfer.Source{s})) == 0 {
+				return nil
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if found = append(found, s); len(found) > 1 {
+				cancel() // two are enough
+			}
+			return nil
+		})
+	}
+	_ = g.Wait()
+	if len(found) == 0 {
+		return nil, n.checkOrigin(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	}
+	return found, nil
+}
+
+// checkOrigin returns an error if a ref was pushed at a member of this group that is not connected now: it
+// may be the only site with the content.
+func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
+	rec, ok := n.Node.Catalog().Get(ref)
+	roster, origin := n.Node.Roster(), rec.GetOrigin()
+	if !ok || roster.Root == "" || origin == "" || origin == n.Config.Site {
+		return nil
+	}
+	if slices.ContainsFunc(roster.Members, func(m tree.Peer) bool { return m.Site == origin }) {
+		return nil // it is connected
+	}
+	isMember := func(m *catalogv1.Member) bool { return m.GetSite() == origin }
+	if !slices.ContainsFunc(n.Node.Catalog().Members(), isMember) {
+		return nil // it belongs to another group, or was removed
+	}
+	return &transfer.SilentError{Site: origin}
+}
+
+// FindNearby returns a member of this group, or a site below, that has a complete blob.
+func (n *Neighbors) FindNearby(
+	ctx context.Context, p *transferv1.Purpose, digest string,
+) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {
+	p = n.withKnownRevision(p)
+	req := requestOf(p, digest)
+	sources := n.withWholeBlob(ctx, req, n.otherMembers())
+	if len(sources) == 0 {
+		sources, _ = n.FindBelow(ctx, req)
+	}
+	for _, s := range sources {
+		if client, err := n.DialTransfer(ctx, s.Addr); err == nil {
+			return client, p, nil
+		}
+	}
+	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, n.Config.Group, digest)
+}
+
+// withKnownRevision lowers the revision in a purpose from a group above to the one that this group has.
+// Another member would wait for a newer one.
+func (n *Neighbors) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
+	rec, _ := n.Node.Catalog().Get(refOf(p))
+	return &transferv1.Purpose{
+		Repository: p.GetRepository(), Tag: p.GetTag(), Root: p.GetRoot(),
+		Revision: min(p.GetRevision(), rec.GetRevision()),
+	}
+}

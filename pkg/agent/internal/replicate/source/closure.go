@@ -1,0 +1,175 @@
+package source
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Closure has the digests under a root, and the root itself. The value is true for manifests. Foreign layers
+// belong to it, and so do the SHA-512 digests by which referrers may name manifests.
+type Closure map[string]bool
+
+func (c Closure) has(digest string) bool {
+	_, has := c[digest]
+	return has
+}
+
+// closures caches the closures of roots, which never change. When there are too many digests, it is emptied.
+type closures struct {
+	mu    sync.Mutex
+	sets  map[string]Closure
+	count int
+}
+
+// maxClosureDigests bounds the digests in closures.
+const maxClosureDigests = 500_000
+
+func (c *closures) get(root string) Closure {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.sets[root]
+}
+
+// Put adds the closure of a root. A nil closure is read again when it is needed.
+func (c *closures) Put(root string, set Closure) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sets == nil || c.count+len(set) > maxClosureDigests {
+		c.sets, c.count = map[string]Closure{}, 0
+	}
+	c.sets[root] = set
+	c.count += len(set)
+}
+
+// Closure returns the closure of a root for the platforms that this site subscribes to. It reads manifests
+// with get.
+func (l *Local) Closure(ctx context.Context, root *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
+	return l.closureFor(ctx, l.Platforms, root, get)
+}
+
+func closureKey(p registry.PlatformSelector, root string) string {
+	if p.All() {
+		return root
+	}
+	return root + " for " + p.String()
+}
+
+func (l *Local) closureFor(
+	ctx context.Context, p registry.PlatformSelector, root *catalogv1.Descriptor, get registry.GetFunc,
+) (Closure, error) {
+	key := closureKey(p, root.GetDigest())
+	if set := l.Closures.get(key); set != nil {
+		return set, nil
+	}
+	var names []string // by SHA-512
+	c, err := p.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+		m, err := get(ctx, digest)
+		if err == nil {
+			long, half := digests.LongNames(m.Content)
+			names = append(names, long, half)
+		}
+		return m, err
+	}, root)
+	if err != nil {
+		return nil, err
+	}
+	set := make(Closure, len(c.Blobs)+len(c.Foreign)+len(c.Manifests))
+	for _, b := range slices.Concat(c.Blobs, c.Foreign) {
+		set[b.GetDigest()] = false
+	}
+	for _, m := range c.Manifests {
+		set[m.Digest] = true
+	}
+	for _, name := range names {
+		set[name] = true
+	}
+	l.Closures.Put(key, set)
+	return set, nil
+}
+
+// IsUnder reports whether a digest lies under the target or a referrer of a record, as far as the manifests
+// are here.
+func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest string) bool {
+	get := func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := l.ReadManifest(ctx, rec.GetRepository(), d)
+		return registry.Manifest(m), err
+	}
+	for _, root := range desired.Roots(rec) {
+		if root.GetDigest() == digest {
+			return true
+		}
+		if set, err := l.Closure(ctx, root, get); err == nil && set.has(digest) {
+			return true
+		}
+	}
+	return false
+}
+
+// ClosureSize returns the bytes of everything under a record's target; 0 if the manifests are not in the
+// cache.
+func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
+	get := func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := l.Store.PeekManifest(digest)
+		return registry.Manifest(m), err
+	}
+	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, rec.GetTarget())
+	if err != nil {
+		return 0
+	}
+	return closureBytes(c)
+}
+
+// closureBytes returns the bytes of the manifests and blobs of a closure.
+func closureBytes(c registry.Closure) int64 {
+	size := c.ManifestBytes
+	for _, b := range c.Blobs {
+		size += b.GetSize()
+	}
+	return size
+}
+
+// isLayer reports whether a digest under a root is known to be a blob.
+func (l *Local) isLayer(root, digest string) bool {
+	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
+		if set := l.Closures.get(closureKey(p, root)); set.has(digest) {
+			return !set[digest]
+		}
+	}
+	return false
+}
+
+// closureWith returns a closure of a root that has the digests, if they lie under it. It prefers the one for
+// this site's platforms, which needs fewer manifests.
+func (l *Local) closureWith(
+	ctx context.Context, digests []string, root *catalogv1.Descriptor, get registry.GetFunc,
+) (Closure, error) {
+	if !l.Platforms.All() {
+		set, err := l.Closure(ctx, root, get)
+		if err == nil && !slices.ContainsFunc(digests, func(d string) bool { return !set.has(d) }) {
+			return set, nil
+		}
+	}
+	return l.closureFor(ctx, registry.PlatformSelector{}, root, get)
+}
+
+// ContentSize returns the size of everything under a root, and of its largest blob; 0 if the manifests are not here.
+func (l *Local) ContentSize(ctx context.Context, repo string, root *catalogv1.Descriptor) (bytes, largest int64) {
+	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+		m, err := l.ReadManifest(ctx, repo, digest)
+		return registry.Manifest(m), err
+	}, root)
+	if err != nil {
+		return 0, 0
+	}
+	for _, b := range c.Blobs {
+		largest = max(largest, b.GetSize())
+	}
+	return closureBytes(c), largest
+}

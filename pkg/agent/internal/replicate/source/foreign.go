@@ -1,0 +1,121 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/liveness"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Foreign layers, such as those of Windows images, name URLs to fetch them from. Headquarters' registry may
+// have them, for sites without internet access. A site gets those that its sources have, and shows the image
+// without the others. If a source can't be asked, it may have the layer, so the delivery is tried again.
+//
+// foreignTimeout bounds the search for a foreign layer.
+const foreignTimeout = liveness.Timeout
+
+// FindForeign reports whether a source has a foreign layer that this site lacks. After an error that is
+// unknown; a *transfer.OlderVersionError says that a source must be upgraded first.
+func (x *Sites) FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
+	defer cancel()
+	hq := x.Config.Headquarters()
+	sources, unknown := x.Sources(ctx, requestOf(p, digest))
+	if hq && errors.Is(unknown, causes.ErrNoMember) {
+		unknown = nil
+	}
+	certain := x.Local.HasWhole(p)
+	var older *transfer.OlderVersionError
+	for _, s := range sources {
+		has, sure, err := x.askForeign(ctx, s, p, digest)
+		switch {
+		case has:
+			return true, nil
+		case errors.As(err, &older):
+		case err != nil:
+			unknown = err
+		case !sure && s.ReadThrough && !hq:
+			unknown = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
+		}
+		if certain = certain || sure; sure && s.ReadThrough {
+			break
+		}
+	}
+	// Ask sites below only for what this group may have lost: new images come to headquarters first.
+	lost := x.Refs.Repair(refOf(p)) > 0
+	if lost || hq && !certain {
+		for _, s := range x.ChildrenWith(p.GetRepository()) {
+			has, sure, _ := x.askForeign(ctx, s, p, digest)
+			if has {
+				return true, nil
+			}
+			if certain = certain || sure; certain && !lost {
+				break
+			}
+		}
+	}
+	switch {
+	case older != nil:
+		return false, older
+	case certain:
+		return false, nil
+	}
+	return false, unknown
+}
+
+// askForeign asks one source. It returns sure if the source lacks the layer, and either shows the image
+// without it or knows that its own sources lack it, too. Versions that don't support foreign layers reject
+// the request.
+func (x *Sites) askForeign(
+	ctx context.Context, s transfer.Source, p *transferv1.Purpose, digest string,
+) (has, sure bool, err error) {
+	client, err := x.DialTransfer(ctx, s.Addr)
+	if err != nil {
+		return false, false, err
+	}
+	resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
+		Caller: x.Caller(), Purpose: p, Digests: []string{digest}, AskSources: s.ReadThrough,
+	})
+	err = transfer.FromStatus(err)
+	switch {
+	case errors.Is(err, transfer.ErrDenied):
+		return false, false, &transfer.OlderVersionError{Site: s.Site, What: transfer.ForeignLayers}
+	case err != nil:
+		return false, false, fmt.Errorf("asking %s for %s: %w", s.Site, digest, err)
+	}
+	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
+}
+
+// ConfirmMissing returns which of the blobs that this site lacks are missing at its sources, too, and whether
+// that is certain. It is the ConfirmMissing of transfer.ServerConfig.
+func (srv *Server) ConfirmMissing(
+	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
+) (still []string, certain bool) {
+	p, whole := req.GetPurpose(), srv.Local.HasWhole(req.GetPurpose())
+	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
+	switch {
+	case !req.GetAskSources():
+		return missing, whole
+	case sameGroup && srv.Config.Headquarters():
+		if whole || !srv.Node.IsRoot() {
+			return missing, whole
+		}
+	case sameGroup && !srv.Node.Roster().IsCarrier:
+		return missing, whole
+	}
+	certain = true
+	for _, digest := range missing {
+		has, err := srv.FindForeign(ctx, p, digest)
+		if has {
+			continue
+		}
+		still = append(still, digest)
+		certain = certain && (err == nil || errors.As(err, new(*transfer.OlderVersionError)))
+	}
+	return still, certain
+}

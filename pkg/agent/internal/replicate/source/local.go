@@ -1,0 +1,101 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Local is the content at this site: the manifests in the cache, and the registry. It owns a cache of what lies
+// under each root.
+type Local struct {
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Store     naming.Store
+	Platforms registry.PlatformSelector // those that this site subscribes to
+	Heavy     Heavy                     // bounds the large manifests in memory
+	Logger    *slog.Logger
+
+	Closures closures
+}
+
+// Manifest implements Source. It asks the registry only for a manifest that this site has seen there.
+func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
+	m, err := l.Store.Manifest(req.Digest)
+	if errors.Is(err, store.ErrNotFound) {
+		held := l.Registry.PlaceOf(req.Repository, req.Root) != req.Repository
+		if has, herr := l.Store.MayHold(req.Repository, req.Digest); herr == nil && has || held {
+			m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
+		}
+	}
+	return Manifest{Manifest: registry.Manifest(m)}, err
+}
+
+// Has implements Source.
+func (l *Local) Has(_ context.Context, req transfer.Request) (bool, error) {
+	return l.Store.HasBlob(req.Repository, req.Digest)
+}
+
+// Open implements Source. It finds nothing, because a delivery mounts the blobs that the registry has.
+func (l *Local) Open(context.Context, transfer.Request) (Blob, error) {
+	return nil, transfer.ErrNotFound
+}
+
+// ReadManifest returns a manifest from the cache or this site's registry.
+func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Manifest, error) {
+	m, err := l.Store.Manifest(digest)
+	if err == nil || !errors.Is(err, store.ErrNotFound) {
+		return m, err
+	}
+	if l.Registry == nil {
+		return m, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
+	}
+	rm, err := l.Registry.Manifest(ctx, repo, digest)
+	if l.Registry.MayBeHeld(repo, err) {
+		repo = registry.HeldRepository
+		rm, err = l.Registry.Manifest(ctx, repo, digest)
+	}
+	if err != nil {
+		return m, fmt.Errorf("manifest %s: %w", digest, transferError(err))
+	}
+	m = store.Manifest(rm)
+	if err := l.keepManifest(m); err != nil {
+		return m, err
+	}
+	if err := l.Store.MarkManifests(repo, store.Held, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
+		return m, err
+	}
+	return m, nil
+}
+
+// keepManifest caches a manifest. If the disk is full, the manifest is used without that.
+func (l *Local) keepManifest(m store.Manifest) error {
+	err := l.Store.PutManifests(m)
+	if errors.Is(err, store.ErrNoSpace) {
+		l.Logger.Debug("a manifest was not cached", "digest", m.Digest, "error", err)
+		return nil
+	}
+	return err
+}
+
+// HasWhole reports whether this site's registry works and has everything that a delivery puts under a root. If the site
+// subscribes to some platforms only, a missing layer may belong to another platform.
+func (l *Local) HasWhole(p *transferv1.Purpose) bool {
+	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
+		return false
+	}
+	held, err := l.Store.Marked(p.GetRepository(), store.Held, p.GetRoot())
+	return err == nil && held || l.Registry.PlaceOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
+}
+
+// IsIndexed reports whether this site knows that a repository of its registry has a manifest.
+func (l *Local) IsIndexed(repo, digest string) (bool, error) { return l.Store.MayHold(repo, digest) }

@@ -1,0 +1,74 @@
+package source
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"iter"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// asLackError returns a IncompleteError, which names the missing part of an image, if the registry lacks something.
+// seen are the manifests of the image that it has.
+func asLackError(seen iter.Seq[registry.Manifest], err error) error {
+	var re *registry.Error
+	if !errors.Is(err, registry.ErrNotFound) || !errors.As(err, &re) {
+		return err
+	}
+	for m := range seen {
+		part := partOf(m, re.Reference)
+		if part == "" {
+			continue
+		}
+		if platform := platformOf(seen, m.Digest); platform != "" {
+			part += " of platform " + platform
+		}
+		return &causes.IncompleteError{What: part + ", " + re.Reference, Err: err}
+	}
+	return err
+}
+
+// partOf describes what a manifest names by a digest; empty: nothing.
+func partOf(m registry.Manifest, digest string) string {
+	p, err := registry.ParseManifest(m)
+	if err != nil {
+		return ""
+	}
+	for _, c := range p.Children {
+		if c.GetDigest() == digest {
+			return cmp.Or(prefixed("platform ", registry.PlatformOf(m.Content, digest)), "a manifest")
+		}
+	}
+	for _, b := range p.Blobs {
+		if b.GetDigest() != digest {
+			continue
+		}
+		var doc struct {
+			Config struct{ Digest string }
+		}
+		if json.Unmarshal(m.Content, &doc) == nil && doc.Config.Digest == digest {
+			return "the config"
+		}
+		return "a layer"
+	}
+	return ""
+}
+
+func prefixed(prefix, s string) string {
+	if s == "" {
+		return ""
+	}
+	return prefix + s
+}
+
+// platformOf returns the platform of a manifest from the index that names it; empty: none.
+func platformOf(seen iter.Seq[registry.Manifest], digest string) string {
+	for m := range seen {
+		if p := registry.PlatformOf(m.Content, digest); p != "" {
+			return p
+		}
+	}
+	return ""
+}

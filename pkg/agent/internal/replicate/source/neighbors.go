@@ -1,0 +1,171 @@
+package source
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"hash/fnv"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+	IsRoot() bool
+	Tunnels() []tree.Tunnel
+	Toward(group string) (tree.Tunnel, bool)
+}
+
+// Neighbors knows which other sites may be asked for content, in which order, and how to reach them. It has no
+// state.
+type Neighbors struct {
+	Config   *config.Config
+	Node     Node
+	Names    *rename.Map // nil if the registry uses the names of the catalog
+	Dial     func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
+	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
+	Env      *env.Env
+}
+
+// memberTimeout bounds the question whether other members have a blob. A connection notices a dead one much later.
+const memberTimeout = 15 * time.Second
+
+// Sources returns the sources of a blob, best first. Only the carrier fetches from outside of the group, so a
+// blob crosses the link once.
+func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
+	roster := n.Node.Roster()
+	rec, _ := n.Node.Catalog().Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	origin := rec.GetOrigin()
+	var members, upstream []transfer.Source
+	for _, s := range n.otherMembers() {
+		s.ReadThrough = s.Site == roster.Carrier && !n.Config.Headquarters()
+		if s.Site == origin || s.ReadThrough {
+			members = append([]transfer.Source{s}, members...)
+		} else {
+			members = append(members, s)
+		}
+	}
+	if !roster.IsCarrier || n.Config.Headquarters() {
+		if n.Config.Headquarters() {
+			members = rootLast(members, roster.Root)
+		}
+		if len(members) == 0 {
+			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
+		}
+		return members, nil
+	}
+	h := fnv.New32a()                                              // different blobs come from different members of the parent group
+	_, _ = io.WriteString(h, cmp.Or(req.Delta.Target, req.Digest)) // a delta is where it was offered
+	for i, count := 0, len(roster.Parents); i < count; i++ {
+		p := roster.Parents[(i+int(h.Sum32()%uint32(count)))%count]
+		s := transfer.Source{Site: p.Site, Addr: p.Addr, Upstream: true, ReadThrough: true}
+		if p.Site == origin {
+			upstream = append([]transfer.Source{s}, upstream...)
+		} else {
+			upstream = append(upstream, s)
+		}
+	}
+	if req.Delta != (transfer.Delta{}) {
+		members = nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
+	whole := n.withWholeBlob(ctx, req, members)
+	if len(whole)+len(upstream) == 0 {
+		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoParent)
+	}
+	return append(whole, upstream...), nil
+}
+
+// rootLast moves headquarters' root to the end. It alone has tunnels, so it can also fetch from groups below.
+func rootLast(members []transfer.Source, root string) []transfer.Source {
+	i := slices.IndexFunc(members, func(s transfer.Source) bool { return s.Site == root })
+	if i < 0 {
+		return members
+	}
+	s := members[i]
+	s.ReadThrough = true
+	return append(slices.Delete(members, i, i+1), s)
+}
+
+// withWholeBlob returns the sources that have a complete blob now.
+func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sources []transfer.Source) []transfer.Source {
+	var whole []transfer.Source
+	for _, s := range sources {
+		client, err := n.DialTransfer(ctx, s.Addr)
+		if err != nil {
+			continue
+		}
+		resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
+			Caller: n.Caller(), Purpose: req.Purpose(), Digests: []string{req.Digest},
+		})
+		if err == nil && len(resp.GetMissing()) == 0 && len(resp.GetArriving()) == 0 {
+			whole = append(whole, s)
+		}
+	}
+	return whole
+}
+
+// Caller identifies this site in requests for content.
+func (n *Neighbors) Caller() *transferv1.Caller {
+	return &transferv1.Caller{Group: n.Config.Group, Site: n.Config.Site}
+}
+
+// refOf returns the ref under which content is requested.
+func refOf(p *transferv1.Purpose) catalog.Ref {
+	return catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+}
+
+// requestOf returns the request for a digest that is needed for a purpose. Its Size is not set.
+func requestOf(p *transferv1.Purpose, digest string) transfer.Request {
+	return transfer.Request{
+		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(), Digest: digest,
+	}
+}
+
+// DialTransfer returns a client for a site's address, or for a child group through its tunnel.
+func (n *Neighbors) DialTransfer(ctx context.Context, addr string) (transferv1.TransferServiceClient, error) {
+	group, below := strings.CutPrefix(addr, BelowScheme)
+	if !below {
+		return n.Dial(ctx, addr)
+	}
+	t, ok := n.Node.Toward(group)
+	if !ok {
+		return nil, fmt.Errorf("%w: group %s is no longer attached here", transfer.ErrUnavailable, group)
+	}
+	return transferv1.NewTransferServiceClient(t.Conn), nil
+}
+
+// dialMore returns a client on an additional connection. A child group has only its tunnel.
+func (n *Neighbors) dialMore(ctx context.Context, addr string, i int) (transferv1.TransferServiceClient, error) {
+	if n.DialMore == nil || strings.HasPrefix(addr, BelowScheme) {
+		return n.DialTransfer(ctx, addr)
+	}
+	return n.DialMore(ctx, addr, i)
+}
+
+// otherMembers returns the other members of this group as sources.
+func (n *Neighbors) otherMembers() []transfer.Source {
+	var out []transfer.Source
+	for _, m := range n.Node.Roster().Members {
+		if m.Site != n.Config.Site {
+			out = append(out, transfer.Source{Site: m.Site, Addr: m.Addr})
+		}
+	}
+	return out
+}

@@ -1,0 +1,191 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/liveness"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// A Harbor needs a project before the first push. The agent creates it as it is at headquarters. It asks the group
+// above at that moment, and each group passes the question on. If headquarters can't be reached, a group answers with
+// the project in its own Harbor, which was created in the same way.
+
+// projectTimeout bounds the question on the whole route.
+const projectTimeout = liveness.Timeout
+
+// NewProject returns how to set up the project of a repository that this site's Harbor lacks. It is the NewProject of
+// registry.Config.
+func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	out := registry.ProjectSettings{Metadata: map[string]string{}}
+	if desired.OwnRepository(repo) {
+		return out, nil
+	}
+	var above registry.ProjectSettings
+	rules := n.Config.Registry.Projects
+	if rules.AskAbove() && !n.renamed(repo) {
+		var err error
+		if above, err = n.projectElsewhere(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+			return out, err
+		}
+	}
+	if rules.Metadata == config.Same {
+		maps.Copy(out.Metadata, above.Metadata)
+	}
+	if out.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
+		// Harbor would scan an image again whenever a tag moves to it, and refuse pulls meanwhile. The agent asks for scans.
+		delete(out.Metadata, "auto_scan")
+	}
+	switch rules.Visibility {
+	case config.Same:
+		out.Metadata["public"] = above.Metadata["public"]
+	default:
+		out.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
+	}
+	if out.StorageLimit = rules.StorageLimit(); rules.Quota == config.Same {
+		out.StorageLimit = above.StorageLimit
+	}
+	return out, nil
+}
+
+// renamed reports whether a repository is in another project here. That may have images of several projects, also of
+// private ones.
+func (n *Neighbors) renamed(repo string) bool {
+	return naming.ProjectOf(n.Names.Name(repo)) != naming.ProjectOf(repo)
+}
+
+// projectElsewhere asks other sites how headquarters has set up the project of a repository. transfer.ErrNotFound: that
+// is not known there, or they run an earlier version.
+func (n *Neighbors) projectElsewhere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
+	defer cancel()
+	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
+	unknown := fmt.Errorf("%w: no site above can be asked about the project of %s", transfer.ErrUnavailable, repo)
+	if n.Config.Headquarters() {
+		unknown = transfer.ErrNotFound
+	}
+	for _, s := range n.projectSources() {
+		client, err := n.DialTransfer(ctx, s.Addr)
+		var resp *transferv1.DescribeProjectResponse
+		if err == nil {
+			resp, err = client.DescribeProject(ctx, req)
+		}
+		switch status.Code(err) {
+		case codes.OK:
+			return registry.ProjectSettings{Metadata: resp.GetMetadata(), StorageLimit: resp.GetStorageLimit()}, nil
+		case codes.NotFound, codes.Unimplemented, codes.PermissionDenied:
+			unknown = transfer.ErrNotFound
+		default:
+			if !errors.Is(unknown, transfer.ErrNotFound) {
+				unknown = fmt.Errorf("%w: asking %s about the project of %s: %w", transfer.ErrUnavailable, s.Site, repo, err)
+			}
+		}
+	}
+	return registry.ProjectSettings{}, unknown
+}
+
+// projectSources returns who knows more about projects than this site: at headquarters the other members, elsewhere the
+// carrier, and for that one the group above.
+func (n *Neighbors) projectSources() []transfer.Source {
+	members := n.otherMembers()
+	if n.Config.Headquarters() {
+		return members
+	}
+	roster := n.Node.Roster()
+	if !roster.IsCarrier {
+		for _, m := range members {
+			if m.Site == roster.Carrier {
+				return []transfer.Source{m}
+			}
+		}
+	}
+	var parents []transfer.Source
+	for _, p := range roster.Parents {
+		parents = append(parents, transfer.Source{Site: p.Site, Addr: p.Addr})
+	}
+	return parents
+}
+
+// DescribeProject tells another site how headquarters has set up the project of a repository. It is the Project of
+// transfer.ServerConfig.
+func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
+	*transferv1.DescribeProjectResponse, error,
+) {
+	repo, caller := req.GetRepository(), req.GetCaller()
+	if !registry.ValidRepository(repo) {
+		return nil, fmt.Errorf("%w: %q is not a repository", transfer.ErrInvalid, repo)
+	}
+	if err := srv.authorizeProject(ctx, caller, repo); err != nil {
+		return nil, err
+	}
+	hq, member := srv.Config.Headquarters(), caller.GetGroup() == srv.Config.Group
+	var above error
+	if !hq && (!member || srv.Node.Roster().IsCarrier) {
+		s, err := srv.projectElsewhere(ctx, repo)
+		if err == nil {
+			return describe(s), nil
+		}
+		above = err
+	}
+	if s, err := srv.projectHere(ctx, repo); err == nil {
+		return describe(s), nil
+	} else if above == nil && !errors.Is(err, transfer.ErrNotFound) {
+		above = err
+	}
+	if hq && !member {
+		if s, err := srv.projectElsewhere(ctx, repo); err == nil {
+			return describe(s), nil
+		}
+	}
+	if above == nil {
+		above = transfer.ErrNotFound
+	}
+	return nil, above
+}
+
+func describe(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {
+	return &transferv1.DescribeProjectResponse{Metadata: s.Metadata, StorageLimit: s.StorageLimit}
+}
+
+// projectHere returns the settings of the project in this site's registry.
+func (srv *Server) projectHere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	if srv.Local.Registry == nil || srv.renamed(repo) {
+		return registry.ProjectSettings{}, transfer.ErrNotFound
+	}
+	s, err := srv.Local.Registry.ProjectSettings(ctx, repo)
+	switch {
+	case errors.Is(err, registry.ErrUnsupported), errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrDenied),
+		errors.Is(err, registry.ErrInvalid):
+		err = fmt.Errorf("%w: %w", transfer.ErrNotFound, err)
+	case err != nil:
+		err = fmt.Errorf("%w: %w", transfer.ErrUnavailable, err)
+	}
+	return s, err
+}
+
+// authorizeProject returns an error unless a site may know about a repository: it belongs to this group, or to one below
+// that subscribes to it.
+func (srv *Server) authorizeProject(ctx context.Context, c *transferv1.Caller, repo string) error {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil || c.GetGroup() == srv.Config.Group {
+		return err
+	}
+	group, ok := srv.Node.Catalog().Group(c.GetGroup())
+	if !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
+		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, repo, c.GetGroup())
+	}
+	return nil
+}

@@ -1,0 +1,170 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// ReadClosure reads everything under a digest in this site's registry, and checks that it is complete. The
+// store then knows that the registry has it. The manifests in the closure have no Content: it is in the
+// cache. If the manifest itself can't be read, the descriptor is nil.
+func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error) {
+	var seen []string
+	get := func(ctx context.Context, digest string) (m registry.Manifest, err error) {
+		defer func() {
+			if err == nil {
+				seen = append(seen, digest)
+			}
+		}()
+		if m, err := l.Store.Manifest(digest); err == nil {
+			if has, err := l.Store.Marked(repo, store.Held, digest); err == nil && has {
+				return registry.Manifest(m), nil
+			}
+		}
+		m, err = l.Registry.Manifest(ctx, repo, digest)
+		if err != nil {
+			return m, err
+		}
+		return m, l.Store.PutManifests(store.Manifest(m))
+	}
+	root, err := get(ctx, digest)
+	if err != nil {
+		return nil, registry.Closure{}, err
+	}
+	target := &catalogv1.Descriptor{MediaType: root.MediaType, Digest: root.Digest, Size: int64(len(root.Content))}
+	closure, err := l.Platforms.Survey(ctx, func(ctx context.Context, below string) (registry.Manifest, error) {
+		if below == digest {
+			return root, nil
+		}
+		return get(ctx, below)
+	}, target)
+	if err == nil {
+		err = l.remember(ctx, repo, closure)
+	}
+	return target, closure, asLackError(func(yield func(registry.Manifest) bool) {
+		for _, digest := range seen {
+			if m, err := l.Store.Manifest(digest); err == nil && !yield(registry.Manifest(m)) {
+				return
+			}
+		}
+	}, err)
+}
+
+// remember checks that the registry has the blobs of a closure, and stores that the repository has the
+// closure. Foreign layers may be missing.
+func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) error {
+	var mu sync.Mutex
+	sizes := map[string]int64{}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(wait.ParallelSteps)
+	stat := func(b *catalogv1.Descriptor, foreign bool) {
+		if has, err := l.Registry.KnowsBlob(repo, b.GetDigest(), b.GetSize()); err == nil && has {
+			return
+		}
+		g.Go(func() error {
+			size, err := l.Registry.CheckBlob(gctx, repo, b.GetDigest(), b.GetSize())
+			if foreign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			sizes[b.GetDigest()] = size
+			return nil
+		})
+	}
+	for _, b := range c.Blobs {
+		stat(b, false)
+	}
+	for _, layer := range c.Foreign {
+		stat(layer, true)
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	digests := make([]string, 0, len(c.Manifests))
+	for _, m := range c.Manifests {
+		digests = append(digests, m.Digest)
+	}
+	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.Held, digests...))
+}
+
+// ReadToPublish is ReadClosure for content that is about to be published. It also refuses manifests that name
+// a blob with a wrong size, because other sites could never fetch that blob. Records that are published
+// already are not checked: sites that have the blob show the image.
+func (l *Local) ReadToPublish(
+	ctx context.Context, repo, digest string,
+) (*catalogv1.Descriptor, registry.Closure, error) {
+	target, closure, err := l.ReadClosure(ctx, repo, digest)
+	if err == nil {
+		err = l.checkSizes(ctx, repo, closure)
+	}
+	if errors.Is(err, registry.ErrNotFound) && !errors.As(err, new(*causes.IncompleteError)) {
+		err = &causes.IncompleteError{What: "the manifest " + digest, Err: err} // a tag or an index names it
+	}
+	return target, closure, err
+}
+
+// checkSizes compares the sizes that manifests name with those of the blobs in the registry.
+func (l *Local) checkSizes(ctx context.Context, repo string, c registry.Closure) error {
+	for _, b := range c.Blobs {
+		size, known, err := l.Store.BlobSize(repo, b.GetDigest())
+		if err != nil || !known {
+			if size, err = l.Registry.StatBlob(ctx, repo, b.GetDigest()); err != nil {
+				return err
+			}
+		}
+		if size != b.GetSize() {
+			return &causes.SizeError{
+				Manifest: l.manifestNaming(ctx, repo, c.Manifests, b.GetDigest()), Blob: b.GetDigest(), Named: b.GetSize(),
+				Has: fmt.Sprintf("it has %d", size),
+			}
+		}
+	}
+	return nil
+}
+
+// manifestNaming returns the digest of the first manifest that names a blob.
+func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
+	for _, named := range manifests {
+		m, err := l.ReadManifest(ctx, repo, named.Digest)
+		if err != nil {
+			continue
+		}
+		p, err := registry.ParseManifest(registry.Manifest(m))
+		if err != nil {
+			continue
+		}
+		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
+			if b.GetDigest() == blob {
+				return m.Digest
+			}
+		}
+	}
+	return ""
+}
+
+// InvalidContent reports whether an error means that content is invalid, wherever it is read.
+func InvalidContent(err error) bool {
+	return !errors.As(err, new(*registry.Error)) && (errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest))
+}
+
+// HasAll reports whether the registry has everything under a digest.
+func (l *Local) HasAll(ctx context.Context, repo, digest string) bool {
+	_, _, err := l.ReadClosure(ctx, repo, digest)
+	return err == nil
+}

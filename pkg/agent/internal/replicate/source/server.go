@@ -1,0 +1,182 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Server decides which sites may read content here, and finds that content for them. It has no state.
+type Server struct {
+	*Sites
+	Desired *desired.View
+}
+
+// Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.
+func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error) {
+	cfg.Spool, cfg.Self, cfg.Flights = srv.Local.Store.Spool(), srv.Caller(), srv.Fetcher.Lookup
+	cfg.Authorize, cfg.Manifests, cfg.Project = srv.Authorize, srv.ServeManifest, srv.DescribeProject
+	cfg.ReadThrough, cfg.PassOn, cfg.Near, cfg.ConfirmMissing = srv.ReadThrough, srv.PassOn, srv.FindNearby, srv.ConfirmMissing
+	cfg.Rank = srv.rank
+	if srv.Local.Registry != nil {
+		cfg.Local = srv
+	}
+	return transfer.NewServer(cfg)
+}
+
+// OpenBlob implements transfer.Local.
+func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (rc io.ReadCloser, err error) {
+	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		rc, err = srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
+		return err
+	})
+	return rc, err
+}
+
+// StatBlob implements transfer.Local.
+func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int64, err error) {
+	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		size, err = srv.Local.Registry.StatBlob(ctx, repo, digest)
+		return err
+	})
+	return size, err
+}
+
+// IsDamaged reports whether a blob has another size than it should because its file is damaged.
+func (srv *Server) IsDamaged(ctx context.Context, repo, digest string, size int64) (damaged bool) {
+	err := srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) error {
+		_, err := srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
+		damaged = damaged || errors.Is(err, local.ErrDamaged)
+		return err
+	})
+	return damaged || errors.Is(err, transfer.ErrNotFound) // another request has had it dropped
+}
+
+// wherever calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
+// which it is being promoted.
+func (srv *Server) wherever(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
+	ctx, answered := srv.whileAnswering(ctx)
+	defer answered()
+	err := read(ctx, repo)
+	if srv.Local.Registry.MayBeHeld(repo, err) {
+		err = read(ctx, registry.HeldRepository)
+	}
+	if err = transferError(err); errors.Is(err, transfer.ErrNotFound) {
+		store := srv.Local.Store
+		others, _ := store.BlobRepositories(digest) // by their names in the registry
+		i := slices.IndexFunc(others, func(other string) bool { return other != repo && store.Name(other) == other })
+		if i >= 0 && read(ctx, others[i]) == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+// whileAnswering returns a context for a question to this site's registry that another site waits for: see
+// local.Checks. If no other site can have the content, the question waits as long as the registry takes.
+func (srv *Server) whileAnswering(ctx context.Context) (_ context.Context, answered func()) {
+	if srv.Config.Headquarters() && len(srv.otherMembers()) == 0 {
+		return ctx, func() {}
+	}
+	return srv.Local.Checks.WhileAnswering(ctx)
+}
+
+// transferError turns errors of the registry into those that other sites understand.
+func transferError(err error) error {
+	switch {
+	case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized):
+		// Harbor answers 401 for a project that does not exist.
+		return fmt.Errorf("%w: %w", transfer.ErrNotFound, err)
+	case errors.Is(err, local.ErrSilent): // and context.Canceled, which would seem to be the other site's
+		return fmt.Errorf("%w: %w", transfer.ErrUnavailable, local.ErrSilent)
+	}
+	return err
+}
+
+// ReadThrough starts or joins the fetch of a blob that another site requested and this site lacks.
+func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Flight, error) {
+	mine := srv.Node.Roster().IsCarrier
+	if srv.Config.Headquarters() {
+		mine = srv.Node.IsRoot()
+	}
+	if req.GetCaller().GetGroup() == srv.Config.Group && !mine {
+		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
+	}
+	r := requestOf(req.GetPurpose(), req.GetDigest())
+	r.Size, r.Delta = req.GetSize(), transfer.DeltaOf(req.GetDelta())
+	return srv.Fetcher.Fetch(ctx, r)
+}
+
+// ServeManifest returns a manifest that another site requested. It is the Manifests of transfer.ServerConfig.
+func (srv *Server) ServeManifest(
+	ctx context.Context, req *transferv1.ManifestsRequest, digest string,
+) (store.Manifest, error) {
+	if srv.Local.isLayer(req.GetPurpose().GetRoot(), digest) {
+		// Earlier versions request the layers in an index as manifests. The registry would read the whole layer.
+		return store.Manifest{}, &transfer.OlderVersionError{Site: req.GetCaller().GetSite(), What: transfer.BuildCaches}
+	}
+	var elsewhere findManifest
+	if !req.GetAtHand() {
+		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
+			return srv.manifestFor(ctx, req.GetCaller(), req.GetPurpose(), digest)
+		}
+	}
+	return srv.manifestOr(ctx, req.GetPurpose().GetRepository(), digest, elsewhere)
+}
+
+// findManifest returns a manifest that this site lacks.
+type findManifest func(ctx context.Context, digest string) (store.Manifest, error)
+
+// manifestOr returns a manifest from this site, or else from elsewhere, if that is set. A registry that can't be read
+// now holds up no other site.
+func (srv *Server) manifestOr(
+	ctx context.Context, repo, digest string, elsewhere findManifest,
+) (store.Manifest, error) {
+	answering, answered := srv.whileAnswering(ctx)
+	m, err := srv.Local.ReadManifest(answering, repo, digest)
+	answered()
+	if err == nil || elsewhere == nil {
+		return m, err
+	}
+	other, oerr := elsewhere(ctx, digest)
+	if errors.Is(oerr, transfer.ErrNotFound) && !errors.Is(err, transfer.ErrNotFound) {
+		return m, err // this registry may have it
+	}
+	return other, oerr
+}
+
+// manifestFor returns a manifest that is not here, for another site. A group above gets it from this group or
+// below. A group below, and a member if this site is the carrier, gets it from any source: a member learns of
+// a record at the same moment as this site, before the content is here.
+func (srv *Server) manifestFor(
+	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, digest string,
+) (store.Manifest, error) {
+	switch sameGroup := c.GetGroup() == srv.Config.Group; {
+	case strings.HasPrefix(srv.Config.Group, c.GetGroup()+"/"), sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot():
+		return srv.nearbyManifest(ctx, p, digest)
+	case !sameGroup, srv.Node.Roster().IsCarrier && !srv.Config.Headquarters():
+		return srv.ManifestFromPeers(ctx, p, digest)
+	}
+	return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
+}
+
+// nearbyManifest requests a manifest from the other members, and then from groups below.
+func (srv *Server) nearbyManifest(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
+	p = srv.withKnownRevision(p)
+	m, err := srv.AskManifests(ctx, srv.otherMembers(), p, digest, true)
+	if err == nil {
+		return m, nil
+	}
+	return srv.AskManifests(ctx, srv.ChildrenWith(p.GetRepository()), p, digest, false)
+}

@@ -1,0 +1,150 @@
+package source
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Sites is the Source that reads from other agents over gRPC. Blobs arrive in the spool, where other sites can
+// read them too.
+type Sites struct {
+	*Neighbors
+	Local   *Local
+	Refs    *refs.Table
+	Fetcher *transfer.Fetcher // its owner must run it
+
+	asking wait.Locks // for manifests that others are asked for, by digest
+}
+
+// NewSites returns the source for a site's neighbors. It completes cfg with the spool and the neighbors.
+func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (x *Sites, err error) {
+	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
+	cfg.Sources, cfg.Resort, cfg.Dial = n.Sources, n.FindBelow, n.DialTransfer
+	x = &Sites{Neighbors: n, Local: l, Refs: table}
+	cfg.Rank, cfg.DialMore = x.rank, n.dialMore
+	x.Fetcher, err = transfer.NewFetcher(cfg)
+	return x, err
+}
+
+// rank returns the rank of the ref for which content is requested.
+func (x *Sites) rank(req transfer.Request) (r transfer.Rank) {
+	r.Priority, r.Left = x.Refs.Priority(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	return r
+}
+
+// Manifest implements Source.
+func (x *Sites) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
+	m, err := x.ManifestFromPeers(ctx, req.Purpose(), req.Digest)
+	return Manifest{Manifest: registry.Manifest(m), Fetched: true}, err
+}
+
+// Has implements Source.
+func (x *Sites) Has(ctx context.Context, req transfer.Request) (bool, error) {
+	return x.FindForeign(ctx, req.Purpose(), req.Digest)
+}
+
+// Open implements Source. This is where a delivery begins to wait for the link, so it needs a place.
+func (x *Sites) Open(ctx context.Context, req transfer.Request) (Blob, error) {
+	if r := x.rank(req); !queue.ClaimPlace(ctx, r.Priority, max(r.Left, req.Size)) {
+		return nil, causes.ErrNoPlace
+	}
+	flight, err := x.Fetcher.Fetch(ctx, req)
+	if err != nil {
+		return nil, x.offerWindow(req, err)
+	}
+	return &spooled{Reader: flight.Reader(), sites: x, req: req, flight: flight}, nil
+}
+
+// offerWindow turns the error for a blob that does not fit into the spool into a *TooLargeError.
+func (x *Sites) offerWindow(req transfer.Request, err error) error {
+	if !transfer.NoPlace(err) {
+		return err
+	}
+	return &TooLargeError{Err: err, Window: &window{sites: x, req: req, sent: map[string]int64{}}}
+}
+
+// IsLeaf reports whether no other site fetches content from this one.
+func (n *Neighbors) IsLeaf() bool {
+	for range n.Node.Catalog().Groups() {
+		return false
+	}
+	return len(n.Node.Roster().Members) == 0
+}
+
+// spooled is a blob that arrives in the spool.
+type spooled struct {
+	*store.Reader
+	sites  *Sites
+	req    transfer.Request
+	flight *transfer.Flight
+}
+
+// Wait implements Blob. If the fetch fails, it returns that error.
+func (b *spooled) Wait(ctx context.Context, off int64) (int64, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		if err := b.flight.Wait(ctx); err != nil {
+			cancel(err)
+		}
+	}()
+	n, err := b.Reader.Wait(ctx, off)
+	if err != nil {
+		err = b.sites.offerWindow(b.req, cmp.Or(context.Cause(ctx), err))
+	}
+	return n, err
+}
+
+// Close implements Blob. A leaf need not keep a blob that its registry has: if a site asks for it all the same,
+// it is served from the registry.
+func (b *spooled) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
+	spool := b.sites.Local.Store.Spool()
+	if errors.Is(result, registry.ErrDigest) {
+		// The copy may have been damaged since it was verified. Verify drops it then, and the next attempt fetches
+		// the blob again.
+		if err := spool.Verify(ctx, b.req.Digest); err != nil {
+			b.sites.Local.Logger.Warn("dropped a damaged copy of a blob that the registry refused",
+				"digest", b.req.Digest, "error", err)
+		}
+	}
+	if have, size := b.flight.Progress(); result == nil && have == size {
+		_ = b.flight.Wait(ctx) // a delta is counted when the blob is committed, which the upload may overtake
+	}
+	if result == nil && b.sites.IsLeaf() && b.flight.Wait(ctx) == nil {
+		defer spool.Evict(b.req.Digest)
+	}
+	defer b.flight.Release()
+	_ = b.Reader.Close()
+	return b.flight.Gave(), b.flight.Saved()
+}
+
+// Transfers removes from a list of flights those that only wait for the flight of their delta. They show no progress,
+// although content arrives for them.
+func Transfers(flights []transfer.Progress) []transfer.Progress {
+	hasDelta := map[string]bool{}
+	for _, f := range flights {
+		hasDelta[f.Request.Delta.Target] = true
+	}
+	return slices.DeleteFunc(flights, func(f transfer.Progress) bool { return hasDelta[f.Digest] && f.Rate == 0 && !f.Queued })
+}
+
+// BlobProgress returns the progress of a blob for a message.
+func BlobProgress(f transfer.Progress) *treev1.BlobProgress {
+	return &treev1.BlobProgress{
+		Digest: f.Digest, Size: f.Size, Have: f.Have, Source: f.Source.Site, Rate: f.Rate, Since: wording.Timestamp(f.Since),
+	}
+}

@@ -1,0 +1,225 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"hash/maphash"
+	"slices"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// depth says for which tags a sweep asks, besides those in which the lists show a difference. DESIGN.md has the reasons.
+type depth int
+
+const (
+	// regular asks for a share of the tags, slowly.
+	regular depth = iota
+	// quick asks at once for those that are likely to have changed. It follows a start or an outage.
+	quick
+	// whole asks at once for all. It takes the place of quick if there are few, or if the store can't be trusted.
+	whole
+)
+
+const (
+	// maxMovable is for how many tags of a repository a quick sweep asks because they are known to move.
+	maxMovable = 8
+	// maxBeside is for how many tags a quick sweep asks because their repositories have new tags.
+	maxBeside = 5000
+	// fewDifferences is how many names may differ in a repository that is swept although the queue is full.
+	fewDifferences = 10
+)
+
+// choose sets the depth of a sweep that has just checked the marker.
+func (s *Sweeper) choose(neverSwept bool) {
+	snap := s.Desired.Catalog()
+	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.DistrustNow().Losses == s.stored.Losses
+	if s.depth == whole && trusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
+		s.depth = quick
+	}
+	switch s.depth {
+	case quick:
+		s.recent = s.Desired.BeforeRecent(snap)
+	case regular:
+		s.recent = max(s.swept, s.Desired.BeforeRecent(snap))
+		s.share.begin(false)
+	case whole:
+		s.recent = s.swept
+		s.share.begin(true)
+	}
+	s.share.Tags, s.beside, s.busy = 0, env.Bound(s.Env, maxBeside), map[string]bool{}
+	pending, _ := s.Refs.AllPending()
+	for _, p := range pending {
+		s.busy[p.GetRepository()] = true
+	}
+	for d := range snap.AllDeletions() {
+		if d.GetSite() == s.Config.Site && !d.GetExpires() {
+			s.busy[d.GetRepository()] = true
+		}
+	}
+}
+
+// listing is the repository that is being swept.
+type listing struct {
+	tags    map[string]string // with the digests that they show, if that is known; nil: they could not be listed
+	known   map[string]bool   // the tags that have records
+	size    int               // names that the registry or the catalog has
+	differ  int               // names that only the registry or only the catalog has
+	sum     uint64            // of the tags and of the revisions of the records
+	calm    bool              // the sum is that of an earlier sweep, which found nothing to do
+	found   bool              // the lists show something to do
+	pushed  bool              // it has new tags, so all of its tags are asked for
+	guarded bool              // its project has rules that refuse pulls, so all of its tags are asked for
+	movable []*catalogv1.Record
+}
+
+var sumSeed = maphash.MakeSeed()
+
+// compare compares the names in a list of tags with the catalog. It decodes no record, and reads no stored state.
+func (s *Sweeper) compare(repo string, tags map[string]string) listing {
+	type entry struct {
+		tag, shown string
+		revision   uint64
+	}
+	l, shown := listing{tags: tags, known: make(map[string]bool, len(tags))}, 0
+	for tag, digest := range tags {
+		if l.sum += maphash.Comparable(sumSeed, entry{tag: tag, shown: digest}); digest != "" {
+			shown++
+		}
+	}
+	for ref, revision := range s.Desired.Catalog().Refs(repo) {
+		l.sum += maphash.Comparable(sumSeed, entry{tag: ref.Tag, revision: revision})
+		if _, listed := tags[ref.Tag]; listed {
+			l.known[ref.Tag] = true
+		} else {
+			l.differ++
+		}
+	}
+	l.size = len(tags) + l.differ
+	l.differ = l.size - len(l.known)
+	s.share.Tags += len(tags) - shown + shown*wholeCost/ReferrersEvery // a listed digest leaves only the referrers
+	was, known := s.calm[repo]
+	l.calm = known && was == l.sum && tags != nil && s.depth == regular && !s.busy[repo] &&
+		!s.Changes.rereads(repo, s.number)
+	return l
+}
+
+// due reports whether the registry is asked for a tag although the lists show no difference. revision is 0 for a tag
+// without a record.
+func (s *Sweeper) due(ref catalog.Ref, revision uint64) bool {
+	switch {
+	case s.depth == whole, revision > s.recent, s.at.pushed:
+		return true
+	case s.depth == quick:
+		return revision == 0 && isFloating(ref.Tag)
+	}
+	return s.share.has(ref, s.at.size)
+}
+
+// notePush notes that the repository has a new tag without a notification. The same build may have moved others.
+func (s *Sweeper) notePush() {
+	if s.at.found = true; s.depth == quick && !s.at.pushed && s.at.size <= s.beside {
+		s.at.pushed, s.beside = true, s.beside-s.at.size
+	}
+}
+
+// isFloating reports whether a tag has a name like "latest" or "stable".
+func isFloating(tag string) bool { return !strings.ContainsAny(tag, "0123456789") }
+
+// noteMovable keeps the newest records of the repository whose tags have moved before, or are meant to.
+func (l *listing) noteMovable(rec *catalogv1.Record) {
+	if len(rec.GetHistory()) > 0 || isFloating(rec.GetTag()) {
+		l.movable = append(l.movable, rec)
+		slices.SortFunc(l.movable, func(a, b *catalogv1.Record) int { return cmp.Compare(b.GetRevision(), a.GetRevision()) })
+		l.movable = l.movable[:min(len(l.movable), maxMovable)]
+	}
+}
+
+// full reports whether a repository with much to do must wait until the queue has drained.
+func (s *Sweeper) full() bool {
+	return !s.draining && (len(s.missing) >= s.Queue.Backlog || s.Queue.Full())
+}
+
+// leave leaves a repository to drain, or to the next sweep.
+func (s *Sweeper) leave(repo string) {
+	if s.left[repo] = true; s.depth != regular {
+		s.owed[repo] = s.depth
+	}
+}
+
+// drain sweeps the repositories that were left as the queue drains, and waits until the workers have compared what an
+// urgent sweep has found. It ends early at a time, or if the next sweep must begin.
+func (s *Sweeper) drain(ctx context.Context, until time.Time) {
+	tags := s.share.Tags
+	s.draining, s.pace.Rushed, s.depth = true, true, regular
+	defer func() { s.draining, s.share.Tags = false, tags }()
+	goesOn := func() bool {
+		return ctx.Err() == nil && s.unavailable == nil && len(s.Stale) == 0 && time.Now().Before(until)
+	}
+	for {
+		for repo := range s.left {
+			if s.Refs.IsDeferred(repo) {
+				continue
+			}
+			if !goesOn() || !s.Queue.Admits() {
+				break
+			}
+			s.repository(ctx, repo)
+			s.queueMissing()
+		}
+		s.noteCompared()
+		if len(s.left) == 0 && !s.Comparing() || !goesOn() || !wait.Sleep(ctx, time.Second) {
+			return
+		}
+	}
+}
+
+// noteCompared takes the steps of the comparison that follow an urgent sweep.
+func (s *Sweeper) noteCompared() {
+	for repo := range s.left {
+		if s.owed[repo] != regular {
+			return
+		}
+	}
+	s.comparing.CompareAndSwap(sweeping, queued)
+	if s.losses > s.stored.Losses && !s.Comparing() {
+		s.stored.Losses = s.losses
+		s.save()
+	}
+}
+
+// progressKey is the key in the store of the progress.
+const progressKey = "sweep"
+
+// progress is what a restart must not forget.
+type progress struct {
+	// Losses is the number of the last loss of the registry after which all tags were compared; -1: none.
+	Losses int
+	Round  round
+}
+
+func (s *Sweeper) load() {
+	if err := s.Store.ReadValue(progressKey, &s.stored); err != nil {
+		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
+		s.stored = progress{}
+	}
+	if s.share.round = s.stored.Round; s.Config.Mode == config.ModeShadow {
+		s.stored.Losses = -1 // others change the registry, and the marker stays as it is
+		s.save()
+	}
+	s.losses = s.stored.Losses
+}
+
+func (s *Sweeper) save() {
+	s.stored.Round = s.share.round
+	if err := s.Store.WriteValue(progressKey, s.stored); err != nil {
+		s.Logger.Warn("storing the progress of the sweeps failed; a restart repeats some of their work", "error", err)
+	}
+}

@@ -1,0 +1,103 @@
+package sweep
+
+import (
+	"context"
+	"hash/fnv"
+	"io"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// ReferrersEvery is in how many sweeps a registry with a referrers API is asked once for the referrers of
+// every ref: in each sweep for a part of them, since nothing shows that they changed. So a referrer without a
+// notification is found after that many intervals at the latest, and at once by a whole sweep. Only
+// Harbor shows that nothing changed: see changes.
+const ReferrersEvery = 12
+
+// wholeCost is about how many requests a worker needs for a ref and its referrers.
+const wholeCost = 3
+
+// causeOf returns SweptWhole if a ref's referrers must be asked for, else Swept. Without a referrers API they
+// are in the fallback tags, whose digests change with them. With one, nothing shows a change: a sweep asks
+// for a part of the refs, and an urgent one for all.
+func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, indexes map[string]string) queue.Cause {
+	if rec.GetDeleted() {
+		return queue.Swept
+	}
+	if tags == nil {
+		return queue.SweptWhole
+	}
+	ref := catalog.RefOf(rec)
+	shown := s.indexesUnder(ctx, rec, indexes)
+	if s.probeReferrersAPI(ctx, rec); !s.referrersAPI && len(rec.GetReferrers()) > 0 {
+		shown += " signed" // so the loss of all fallback tags is a change, also after a start
+	}
+	last, _ := s.referrers.Get(ref)
+	if s.referrers.Remove(ref); shown != "" {
+		s.referrers.Add(ref, shown)
+	}
+	changed := last != shown || rec.GetRevision() > s.recent
+	if s.referrersAPI && (s.depth != regular || changed || s.hasTurn(ref)) || changed && shown != "" {
+		return queue.SweptWhole
+	}
+	return queue.Swept
+}
+
+// hasTurn reports whether a ref's referrers and platforms are asked for in this sweep.
+func (s *Sweeper) hasTurn(ref catalog.Ref) bool {
+	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.lately(ref.Repository)
+}
+
+func hashOf(name string) uint32 {
+	h := fnv.New32a()
+	_, _ = io.WriteString(h, name)
+	return h.Sum32()
+}
+
+// indexesUnder lists the fallback tags of what is under a record, with the digests that they show.
+func (s *Sweeper) indexesUnder(ctx context.Context, rec *catalogv1.Record, indexes map[string]string) string {
+	if len(indexes) == 0 {
+		return ""
+	}
+	var found []string
+	add := func(subject string) {
+		if shown := indexes[subject]; shown != "" {
+			found = append(found, subject+"="+shown)
+		}
+	}
+	get := func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), d)
+		return registry.Manifest(m), err
+	}
+	for _, root := range desired.Roots(rec) {
+		set, err := s.Content.Closure(ctx, root, get)
+		if err != nil {
+			add(root.GetDigest()) // what is under it is not known here
+			continue
+		}
+		for digest := range set {
+			add(digest)
+		}
+	}
+	slices.Sort(found)
+	return strings.Join(slices.Compact(found), " ")
+}
+
+// probeReferrersAPI finds out, once a sweep, whether the registry may have a referrers API.
+func (s *Sweeper) probeReferrersAPI(ctx context.Context, rec *catalogv1.Record) {
+	if s.probed {
+		return
+	}
+	has, err := s.Registry.HasReferrersAPI(ctx, rec.GetRepository(), rec.GetTarget().GetDigest())
+	if err != nil {
+		s.Logger.Debug("it is not known whether the registry has a referrers API", "error", err)
+	}
+	s.probed, s.referrersAPI = true, has || err != nil
+}

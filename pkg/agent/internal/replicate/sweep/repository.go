@@ -1,0 +1,357 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// repository sweeps all tags of a repository, and all of its records.
+func (s *Sweeper) repository(ctx context.Context, repo string) {
+	defer func(d depth) { s.depth = d }(s.depth)
+	s.depth = max(s.depth, s.owed[repo])
+	delete(s.left, repo)
+	if s.Refs.IsDeferred(repo) || s.unavailable != nil || s.depth == whole && s.full() {
+		s.leave(repo)
+		return
+	}
+	if s.depth != whole && s.Changes.unchanged(repo, s.number) {
+		delete(s.owed, repo)
+		s.repositoryUnchanged(ctx, repo)
+		return
+	}
+	tags, err := s.listTags(ctx, repo)
+	if local.IsClosed(err) {
+		for ref := range s.Desired.Catalog().Refs(repo) { // so that they are reported
+			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
+		}
+		s.noteRead(repo)
+		return
+	}
+	if s.at = s.compare(repo, tags); err == nil && !s.at.calm && s.at.differ > fewDifferences && s.full() {
+		s.leave(repo)
+		return
+	}
+	var indexes map[string]string
+	if err == nil {
+		s.at.guarded = s.isGuarded(ctx, repo)
+		indexes, err = s.sweepTags(ctx, repo, tags)
+	}
+	err = cmp.Or(err, s.sweepRecords(ctx, repo, indexes))
+	if delete(s.calm, repo); err != nil {
+		if s.depth != regular {
+			s.owed[repo] = s.depth
+		}
+		s.failed(ctx, repo, err)
+		return
+	}
+	if !s.at.found && s.depth != whole {
+		s.calm[repo] = s.at.sum
+	}
+	delete(s.owed, repo)
+	s.noteRead(repo)
+}
+
+// sweepRecords sweeps the records of the repository that was just listed.
+func (s *Sweeper) sweepRecords(ctx context.Context, repo string, indexes map[string]string) error {
+	snap := s.Desired.Catalog()
+	for ref, revision := range snap.Refs(repo) {
+		due := s.due(ref, revision)
+		if _, listed := s.at.tags[ref.Tag]; s.at.calm && !(due && listed) {
+			continue
+		}
+		rec, _ := snap.Get(ref)
+		if err := s.sweepRecord(ctx, rec, due, indexes); err != nil {
+			return err
+		}
+	}
+	for _, rec := range s.at.movable {
+		s.pace.Asked++
+		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.Swept)
+	}
+	return nil
+}
+
+// listTags lists all tags of a repository, with the digests that they show. An empty one is not known.
+func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string, error) {
+	if err := s.unread[repo]; err != nil {
+		return nil, err // found a moment ago
+	}
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return nil, err
+	}
+	tags, err := s.readTags(ctx, repo)
+	if errors.Is(err, registry.ErrNotFound) {
+		return map[string]string{}, nil // the repository was deleted meanwhile, or has no tag left
+	}
+	return tags, err
+}
+
+func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
+	if s.depth != whole && !s.first {
+		tags, err := s.Registry.TagDigests(ctx, repo)
+		if s.Config.Registry.Type == registry.TypeHarbor {
+			s.pace.Asked += 1 + len(tags)/100
+		}
+		return tags, err
+	}
+	tags := map[string]string{}
+	for tag, err := range s.Registry.Tags(ctx, repo) {
+		if err != nil {
+			return nil, err
+		}
+		tags[tag] = ""
+	}
+	return tags, nil
+}
+
+// sweepTags puts the tags of a repository into the queue that the catalog does not know. It returns the
+// digest that each fallback tag shows, by subject. One that can't be read delays no other.
+func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (indexes map[string]string, failed error) {
+	indexes = map[string]string{}
+	for tag, shown := range tags {
+		ref := catalog.Ref{Repository: repo, Tag: tag}
+		if s.first {
+			s.Judge.Index(ctx, ref)
+		}
+		subject, fallback := registry.IsFallbackTag(tag)
+		if s.at.calm && !fallback && !s.due(ref, 0) {
+			continue
+		}
+		if registry.IsHoldTag(tag) {
+			if err := s.noteHold(ctx, ref, shown); err != nil {
+				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
+			}
+			continue
+		}
+		if fallback {
+			digest, err := s.readIndex(ctx, ref, shown)
+			if ctx.Err() != nil {
+				return nil, err
+			}
+			if err != nil {
+				failed = cmp.Or(failed, fmt.Errorf("reading %s: %w", ref, err))
+				digest = fmt.Sprint("not read in sweep ", s.number) // differs from the last sweep's
+			}
+			indexes[subject] = digest
+			s.Registry.NoteSubject(repo, subject)
+			continue
+		}
+		if s.at.known[tag] || !s.Config.Headquarters() {
+			continue
+		}
+		if err := s.sweepUnknown(ctx, ref, shown); err != nil {
+			return nil, err
+		}
+	}
+	if !s.Config.Headquarters() || s.at.calm || s.depth == quick {
+		return indexes, failed
+	}
+	// An old image whose tag was deleted is forgotten.
+	err := s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+		if _, listed := tags[tag]; st.IsOld() && !listed {
+			s.Queue.AddFor(queue.Key{Repository: repo, Tag: tag}, queue.Swept)
+		}
+		return true
+	})
+	return indexes, cmp.Or(failed, err)
+}
+
+// readIndex returns the digest of a fallback tag.
+func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) (digest string, err error) {
+	switch last, _ := s.indexes.Peek(ref); {
+	case shown != "":
+		return shown, nil
+	case !s.due(ref, 0):
+		return cmp.Or(last, "not read"), nil
+	default:
+		if err := s.pace.Wait(ctx, 1); err != nil {
+			return "", err
+		}
+		if digest, err = s.Registry.Observe(ctx, ref); err != nil {
+			return "", err
+		}
+	}
+	s.indexes.Add(ref, digest)
+	return digest, nil
+}
+
+// sweepUnknown puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
+// that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
+// does not wait behind all old tags.
+func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown string) error {
+	st, err := s.Refs.Stored(ref)
+	if err != nil {
+		return err
+	}
+	isNew := !st.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	pushed := isNew || st.Known && !st.IsOld() && s.Desired.Publishes(ref)
+	if !pushed && shown == "" && !s.due(ref, 0) {
+		return nil
+	}
+	if !isNew {
+		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
+			return err
+		}
+	}
+	if pushed {
+		s.notePush()
+	}
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return err
+	}
+	if isNew {
+		s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
+	} else {
+		s.Queue.AddFor(queue.KeyOf(ref), queue.SweptOld)
+	}
+	return nil
+}
+
+// sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
+func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
+	ref, tags := catalog.RefOf(rec), s.at.tags
+	if lost, err := s.forgetLostHolds(rec, tags); err != nil || lost {
+		s.at.found = true
+		s.Queue.Add(queue.KeyOf(ref))
+		return err
+	}
+	rec = s.Desired.Project(rec)
+	shown, listed := tags[ref.Tag]
+	if tags != nil && !listed {
+		return s.sweepMissing(ref, rec, due)
+	}
+	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (shown == "" || shown == unserved) {
+		return nil // it is asked for at a rate of its own
+	}
+	if listed && s.differs(rec, shown) {
+		s.at.found = true
+	} else if !due {
+		if s.depth == quick && listed && shown == "" {
+			s.at.noteMovable(rec)
+		}
+		return nil
+	}
+	why := s.causeOf(ctx, rec, tags, indexes)
+	if s.at.guarded && !rec.GetDeleted() {
+		why = queue.SweptWhole
+	}
+	if why == queue.Swept {
+		if shown != "" && s.judged(ref, shown) {
+			return nil
+		}
+		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
+			return err
+		}
+	}
+	requests := 1
+	if why == queue.SweptWhole {
+		requests = wholeCost
+	}
+	if err := s.pace.Wait(ctx, requests); err != nil {
+		return err
+	}
+	if tags != nil && !rec.GetDeleted() && !catalog.Optional(rec) && s.hasTurn(ref) {
+		if err := s.CheckPlatforms(ctx, rec); err != nil {
+			return err
+		}
+	}
+	s.Queue.AddFor(queue.KeyOf(ref), why)
+	return nil
+}
+
+// differs reports whether a listed tag is known to differ from its record, or did so before.
+func (s *Sweeper) differs(rec *catalogv1.Record, shown string) bool {
+	ref := catalog.RefOf(rec)
+	return rec.GetDeleted() || shown != "" && shown != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
+		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
+}
+
+// sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
+// should be missing and this site knows that.
+func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
+	if s.judged(ref, "") || s.Desired.Rests(ref) {
+		return nil
+	}
+	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
+		s.missing, s.at.found = append(s.missing, rec), true
+		return nil
+	}
+	if s.depth == quick && !due && !catalog.Optional(rec) {
+		return nil // it should be missing, and the bookmark says that this site knows
+	}
+	st, err := s.Refs.Stored(ref)
+	switch {
+	case catalog.Optional(rec) && !st.Shows():
+		return err
+	case !rec.GetDeleted() && (err != nil || !st.Known):
+		return err // the group keeps newer tags, and this one was never here
+	case rec.GetDeleted() && st.Known && st.Base == "" && st.Intent == "" &&
+		st.In(s.Desired.Catalog()).BaseRevision == rec.GetRevision():
+		return nil // this site has removed it
+	}
+	s.at.found = true
+	s.Queue.AddFor(queue.KeyOf(ref), queue.Swept)
+	return err
+}
+
+// forgetLostHolds forgets the holds of a record that the registry does not list, and reports whether there
+// are any.
+func (s *Sweeper) forgetLostHolds(raw *catalogv1.Record, tags map[string]string) (lost bool, err error) {
+	if !desired.HoldsContent(raw) || tags == nil {
+		return false, nil
+	}
+	for _, t := range catalog.Content(raw) {
+		digest := t.Descriptor.GetDigest()
+		held, err := s.Registry.HasHoldIn(raw.GetRepository(), raw.GetRepository(), digest)
+		if err != nil {
+			return false, err
+		}
+		if _, listed := tags[local.HoldTag(digest)]; !held || listed {
+			continue
+		}
+		lost = true
+		if err := s.Registry.ForgetHold(raw.GetRepository(), digest); err != nil {
+			return false, err
+		}
+	}
+	if lost {
+		s.Refs.SetAhead(catalog.RefOf(raw), 0)
+	}
+	return lost, nil
+}
+
+// CheckPlatforms checks that the registry still has the manifests under an index that it shows. A clean-up
+// that deletes untagged manifests takes them, and the tag shows the same digest as before.
+func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
+	repo, target := rec.GetRepository(), rec.GetTarget()
+	set, err := s.Content.Closure(ctx, target, func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := s.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	})
+	if err != nil || s.Refs.Pending(catalog.RefOf(rec)) != nil {
+		return nil //nolint:nilerr // it is not known here, or is being delivered
+	}
+	for digest, manifest := range set {
+		if !manifest || digest == target.GetDigest() || !registry.ValidDigest(digest) {
+			continue
+		}
+		if err := s.pace.Wait(ctx, 1); err != nil {
+			return err
+		}
+		if _, err := s.Registry.Resolve(ctx, repo, digest); errors.Is(err, registry.ErrNotFound) {
+			return s.Publisher.RepairLostManifest(catalog.RefOf(rec), digest)
+		}
+	}
+	return ctx.Err()
+}

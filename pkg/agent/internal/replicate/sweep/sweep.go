@@ -1,0 +1,348 @@
+// Package sweep compares a whole registry with the catalog at an interval, and queues the refs that may differ.
+// It also releases the holds that are no longer needed. It changes no other tag.
+package sweep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// sweepAgain is the least time between two sweeps.
+const sweepAgain = 2 * time.Second
+
+// Run compares the whole registry with the catalog: at the start, at an interval, and after the
+// registry was unavailable. Notifications make fanout fast; the sweep finds what they missed. What one sweep
+// could not read is soon tried again alone.
+func (s *Sweeper) Run(ctx context.Context) {
+	defer s.lists.Wait()
+	if !s.firstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
+		return
+	}
+	s.load()
+	urgent, next := true, time.Now() // next is when the next whole sweep is due
+	for failures := 0; ; {
+		began := time.Now()
+		var err error
+		if began.Before(next) {
+			err = s.retryUnread(ctx)
+		}
+		if !began.Before(next) || errors.Is(err, errReadable) {
+			if urgent {
+				s.comparing.Store(sweeping)
+			}
+			err = s.Sweep(ctx, urgent)
+			wait := s.Config.Sweep.Interval
+			wait = s.Env.Between(wait-wait/10, wait+wait/10)
+			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
+			s.noteCost(err, time.Since(began))
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		s.Counts.Questions.Add(float64(s.requests))
+		wait := time.Until(next)
+		unread := UnreadOf(err)
+		if err != nil {
+			wait = max(min(wait, queue.Delay(s.Env, failures, queue.BackoffMax, 0)), registry.RetryAfter(err))
+			if unread == nil {
+				next = time.Now().Add(wait)
+			}
+		}
+		s.noteCompared() // before the report, so that a sweep that leaves nothing is over when it is reported
+		until, wasQuick := time.Now().Add(wait), s.depth == quick
+		more := len(s.left) > 0 || wasQuick || s.losses > s.stored.Losses
+		s.Checks.Update(func(r *local.RegistryState) {
+			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
+			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
+				r.SweptSince = time.Now()
+			}
+		})
+		if err != nil {
+			failures++
+			s.Report.Set()
+			s.Logger.Warn("sweep failed", "error", s.Explainer.Summarize(err), "retry_in", wait)
+			s.Logger.Debug("sweep failed: the error in full", "error", err)
+		} else {
+			failures = 0
+		}
+		if more {
+			s.drain(ctx, until)
+		}
+		if wasQuick && err == nil { // the rest is asked for from now on
+			next, until = time.Now(), time.Now().Add(sweepAgain)
+		}
+		nudged, alive := s.Stale.Wait(ctx, sweepAgain, time.Until(until))
+		if !alive {
+			return
+		}
+		urgent = nudged || err != nil && unread == nil && urgent
+		if nudged {
+			next = time.Now()
+		}
+		s.noteCompared()
+	}
+}
+
+// noteCost reports what a sweep has cost, and how old the knowledge of the registry is.
+func (s *Sweeper) noteCost(err error, took time.Duration) {
+	s.Counts.Sweep.Observe(took.Seconds())
+	if err != nil && UnreadOf(err) == nil {
+		return
+	}
+	s.Checks.Update(func(r *local.RegistryState) {
+		r.Sweep = local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.Tags, Sweeps: int(s.share.Parts)}
+		if !Unlisted(err) && !s.skipped && len(s.left) == 0 {
+			r.Compared = s.share.Since
+		}
+	})
+}
+
+// The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
+const (
+	sweeping int32 = iota // the sweep has not ended
+	queued                // workers check the tags that it has queued
+	compared
+)
+
+// Comparing reports whether the registry may lack images that are not pending yet, since it was not compared with
+// the catalog after the start, an outage or a loss.
+func (s *Sweeper) Comparing() bool {
+	step := &s.comparing
+	if step.Load() == queued && !s.Queue.HasSwept() {
+		step.CompareAndSwap(queued, compared)
+	}
+	return s.Registry != nil && step.Load() != compared
+}
+
+// Sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
+// changed it sends few requests, spread over time: a list of tags for each repository, and one request for
+// each tag of its share, which in a small registry is all of them: see share. Harbor shows in a few
+// requests what changed: see changes. Referrers are asked for only if something suggests that they changed:
+// see causeOf. One sweep runs at a time.
+type Sweeper struct {
+	Deps
+	// Spread is the time over which the requests of a sweep are spread.
+	Spread time.Duration
+	// listTimeout is how long a sweep waits for the next list of a baseline to end.
+	listTimeout time.Duration
+	// lists are the lists of baselines that are in progress, also those of earlier sweeps.
+	lists sync.WaitGroup
+	// comparing is the step of the last urgent sweep.
+	comparing atomic.Int32
+	// showsChanges: the last sweep found a Harbor whose list of repositories shows changes.
+	showsChanges atomic.Bool
+	// number of this sweep.
+	number uint32
+	// requests of the last sweep, and of the last whole one.
+	requests, wholeRequests int
+	// share is the part of the tags that this sweep asks for.
+	share share
+	// Changes is what Harbor shows of its repositories.
+	Changes changes
+	// referrers is what suggested the state of a ref's referrers when these were last asked for, if anything did.
+	referrers *simplelru.LRU[catalog.Ref, string]
+	// indexes has the digest that a fallback tag showed.
+	indexes *simplelru.LRU[catalog.Ref, string]
+	// calm has the sums of the repositories in which the lists showed nothing to do: see listing.
+	calm map[string]uint64
+	// swept is the revision at which the last sweep began.
+	swept uint64
+	// losses is the number of losses of the registry before the last whole sweep.
+	losses int
+	stored progress
+	// unread has the errors of what this sweep can't read, by repository; "" is the list of repositories.
+	unread map[string]error
+	// unreadBefore is unread of the sweep before.
+	unreadBefore map[string]error
+	// owed are the repositories that an urgent sweep did not read, so that the next one must be as deep for them.
+	owed map[string]depth
+	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
+	left     map[string]bool
+	draining bool
+	// listedHolds is set once the private holds have been listed after a start or an outage.
+	// Listing waits for a complete catalog.
+	listedHolds bool
+
+	// The rest is about the sweep in progress.
+
+	pace *wait.Pace
+	// first: this site, below headquarters, has no record of an earlier sweep.
+	first bool
+	// depth is regular, unless notifications may have been missed.
+	depth depth
+	// recent is the revision after which records count as changed.
+	recent uint64
+	// beside is what is left of maxBeside.
+	beside int
+	// busy are the repositories with refs that wait for something.
+	busy map[string]bool
+	// at is the repository that is being swept.
+	at listing
+	// probed: it is known whether the registry may have a referrers API, and referrersAPI says so.
+	probed, referrersAPI bool
+	// missing are refs that the registry should show and does not list. They go into the queue together at
+	// the end, so that many deletions are seen to be many.
+	missing []*catalogv1.Record
+	// skipped: below headquarters, something could not be read. It is not in unread.
+	skipped bool
+	// holds are those that this agent knows, by their names in the registry; nil: not read yet.
+	holds map[string]bool
+	// strangers are the tags of private holds that the last list had, and that this agent did not know.
+	strangers map[string]bool
+	// unavailable is the error of a registry that does not answer. It gets no more requests in this sweep.
+	unavailable error
+}
+
+// maxRemembered bounds the refs and fallback tags in memory. The others cost more requests when it is their turn.
+const maxRemembered = 30_000
+
+// New returns a Sweeper that has not swept yet.
+func New(deps Deps) *Sweeper {
+	interval := deps.Config.Sweep.Interval
+	referrers, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil) // only a size below 1 is an error
+	indexes, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil)
+	return &Sweeper{
+		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
+		share: newShare(deps.Env, interval/2), Changes: newChanges(interval),
+		referrers: referrers, indexes: indexes, calm: map[string]uint64{},
+		unread: map[string]error{}, owed: map[string]depth{}, left: map[string]bool{},
+	}
+}
+
+// Sweep puts every ref that the registry or the catalog has into the queue, unless nothing can have changed.
+// What it can't read delays nothing else, and is returned as an unreadError. Another error means that the
+// registry does not answer. At headquarters the baseline comes first, so that old tags are not taken for
+// pushes.
+func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
+	_, err := s.Store.Value(history.BaselineKey)
+	neverSwept := errors.Is(err, store.ErrNotFound)
+	if err != nil && !neverSwept {
+		return err
+	}
+	s.first = neverSwept && !s.Config.Headquarters()
+	s.Begin(urgent)
+	if _, err := s.CheckMarker(ctx); err != nil {
+		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
+	}
+	losses, head := s.Baseline.DistrustNow().Losses, s.Desired.Catalog().Position().GetRevision()
+	s.choose(neverSwept)
+	if err := s.releaseUnknownHolds(ctx); err != nil {
+		s.Logger.Warn("holds are released at the next sweep", "error", err)
+	}
+	s.readStates(ctx)
+	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {
+		return err
+	}
+	s.queueMissing()
+	s.requests, s.wholeRequests = s.pace.Asked, s.pace.Asked
+	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
+		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
+	}
+	if err := s.ReleaseHolds(ctx); err != nil {
+		s.Logger.Warn("holds are released at the next sweep", "error", err)
+	}
+	if s.unavailable != nil {
+		s.unread = map[string]error{}
+		return s.unavailable
+	}
+	s.end(head, losses)
+	if neverSwept {
+		if err := s.Store.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return s.unreadErr()
+}
+
+// sweepRepositories sweeps the given repositories and those of all records. Those that the last sweep could
+// not read come last, since each may take long again.
+func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
+	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
+	swept := map[string]bool{}
+	for _, repo := range repos {
+		if swept[repo] || desired.OwnRepository(repo) {
+			continue
+		}
+		swept[repo] = true
+		if s.unreadBefore[repo] != nil {
+			continue
+		}
+		if s.repository(ctx, repo); ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	maps.DeleteFunc(s.calm, func(repo string, _ uint64) bool { return !swept[repo] })
+	until := time.Now().Add(retryTime)
+	for repo, was := range s.unreadBefore {
+		if !swept[repo] {
+			continue
+		}
+		if time.Now().Before(until) {
+			s.retryRepository(ctx, repo)
+		} else {
+			s.unread[repo] = was
+			s.repository(ctx, repo) // its records go into the queue all the same
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// Begin prepares the state of a new sweep.
+func (s *Sweeper) Begin(urgent bool) {
+	s.depth, s.probed, s.referrersAPI, s.unavailable, s.missing = regular, false, false, nil, nil
+	if urgent {
+		s.depth, s.listedHolds = whole, false
+	}
+	s.unreadBefore, s.unread, s.skipped, s.holds = s.unread, map[string]error{}, false, nil
+	s.number++
+	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most)+len(s.calm))
+	s.pace = wait.NewPace(expected, s.Spread, s.Stale)
+	s.pace.Rushed = urgent
+}
+
+// end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
+func (s *Sweeper) end(revision uint64, losses int) {
+	if s.swept = revision; s.depth == whole && s.Config.Mode != config.ModeShadow {
+		s.losses = losses
+		s.Refs.OldChanged.Set() // a crash may have left an old count
+	}
+	if s.depth != quick {
+		s.share.end()
+	}
+	s.save()
+}
+
+// queueMissing queues the missing refs, oldest first.
+func (s *Sweeper) queueMissing() {
+	slices.SortFunc(s.missing, func(a, b *catalogv1.Record) int { return catalog.CompareAge(b, a) })
+	for _, rec := range s.missing {
+		s.Judge.NoteMissing(catalog.RefOf(rec))
+	}
+	for _, rec := range s.missing {
+		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.SweptWhole)
+	}
+	s.missing = nil
+}

@@ -1,0 +1,123 @@
+package expiry
+
+import (
+	"context"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// missedEvery is the time between two checks whether tombstones were missed.
+	missedEvery = 15 * time.Second
+	// missedRetry is the longest wait after headquarters could not be asked.
+	missedRetry = 10 * time.Minute
+	// missedAgain is the least time between two searches because of the group's own early prunes.
+	missedAgain = 6 * time.Hour
+	// checkedKey is the key in the store of the last checked that left nothing to remove.
+	checkedKey = "tombstones-checked"
+)
+
+// checked says how far this site has looked for missed tombstones.
+type checked struct {
+	Epoch, Scope string // of the catalog's position
+	Seen         uint64 // the catalog had the tombstones of all refs that were deleted before, or a search found them
+	Early        uint64 // the group's last early prune at the last search
+}
+
+// covers reports whether a catalog needs no further search.
+func (k checked) covers(snap *catalog.Snapshot) bool {
+	p := snap.Position()
+	return k.Epoch == p.GetEpoch() && k.Scope == p.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
+}
+
+// applyMissed lets the keeper remove the tags whose tombstones were pruned before this site applied them, until ctx ends.
+// A search reads all stored states, so it stores how far it has looked.
+func (c *Collector) applyMissed(ctx context.Context) {
+	var stored checked
+	if err := c.Store.ReadValue(checkedKey, &stored); err != nil {
+		c.warn(ctx, err)
+		stored = checked{}
+	}
+	var missed map[catalog.Ref]*catalogv1.Record
+	var searched time.Time
+	at := stored
+	for pause := time.Second; wait.Sleep(ctx, pause); {
+		snap := c.Node.Catalog()
+		// A search skips what the group does not subscribe to, so it says nothing about another scope.
+		if p := snap.Position(); p.GetEpoch() != at.Epoch || p.GetScope() != at.Scope {
+			at, missed = checked{Epoch: p.GetEpoch(), Scope: p.GetScope()}, nil
+		}
+		// A member that runs may have failed to apply a tombstone until its group pruned it.
+		if desired.IsComplete(snap) && (at.Seen < snap.Pruned() || at.Early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
+			found, err := c.findMissed(ctx, snap)
+			if err != nil {
+				c.warn(ctx, err)
+				pause = min(max(2*pause, missedEvery), missedRetry)
+				continue
+			}
+			c.Desired.SetMissed(found)
+			for ref, rec := range found {
+				c.Refs.Want(ref, rec.GetRevision())
+				c.Queue.Renew(queue.KeyOf(ref))
+			}
+			missed, at.Early, searched = found, snap.PrunedEarly(), time.Now()
+		}
+		if desired.IsComplete(snap) {
+			at.Seen = snap.Position().GetRevision()
+		}
+		missed, pause = c.stillMissed(missed), missedEvery
+		c.Desired.SetMissed(missed)
+		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
+		if len(missed) == 0 && at.covers(snap) && !stored.covers(snap) {
+			err := c.Store.WriteValue(checkedKey, at)
+			if c.warn(ctx, err); err == nil {
+				stored = at
+			}
+		}
+	}
+}
+
+// findMissed returns the tombstones of the tags that this site has delivered, and whose records are gone although the
+// group subscribes to them.
+func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
+	delivered := map[catalog.Ref]uint64{}
+	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
+		st = st.In(snap)
+		if revision := max(st.BaseRevision, st.IntentRevision); st.Shows() && revision > 0 && revision < snap.Pruned() {
+			if _, ok := snap.Get(ref); !ok && catalog.MatchScope(snap.Demand(), ref.Repository) {
+				delivered[ref] = revision
+			}
+		}
+		return ctx.Err() == nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	list, err := c.Node.Tombstones(ctx, delivered)
+	found := map[catalog.Ref]*catalogv1.Record{}
+	for _, rec := range list {
+		found[catalog.RefOf(rec)] = rec
+	}
+	return found, err
+}
+
+// stillMissed returns the tombstones that are not applied yet, and forgets the refs of the others.
+func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
+	left := map[catalog.Ref]*catalogv1.Record{}
+	for ref, rec := range missed {
+		if _, pushed := c.Node.Catalog().Get(ref); pushed {
+			continue
+		}
+		if st, err := c.Refs.Stored(ref); err != nil || st.Shows() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
+			left[ref] = rec
+		}
+	}
+	return left
+}

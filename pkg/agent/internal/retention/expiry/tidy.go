@@ -1,0 +1,149 @@
+package expiry
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"hash/maphash"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	// maxChecked is the number of entries of the index that the registry is asked for in one part.
+	maxChecked = 10_000
+	// maxParts bounds the parts of one round. Another part follows while the registry has lost most of the entries, so
+	// the index shrinks faster than pushes can fill it.
+	maxParts = 10
+)
+
+// tidy removes from the store what is about images that are gone. The index and the manifests are caches, so an entry
+// that is removed just when it is needed again costs only a request.
+func (c *Collector) tidy(ctx context.Context) error {
+	snap := c.Node.Catalog()
+	if !desired.IsComplete(snap) {
+		return nil
+	}
+	if err := c.Refs.ForgetPruned(snap); err != nil {
+		return err
+	}
+	used := usage{c.Store.Store, maphash.MakeSeed(), map[uint64]bool{}}
+	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
+		used.add(st.Base)
+		return ctx.Err() == nil
+	})
+	if err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err()); err != nil {
+		return err
+	}
+	for part, more := 0, true; more && part < maxParts && c.Registry != nil && !c.Comparing(); part++ {
+		if more, err = c.tidyIndex(ctx, used.has); err != nil {
+			return err
+		}
+	}
+	now, known := c.Node.Catalog(), snap.Position().GetRevision()
+	if at := now.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
+		known = 0
+	}
+	if err := used.addRecords(ctx, now, known); err != nil {
+		return err
+	}
+	return c.Store.DropManifests(used.has)
+}
+
+// usage has the digests under some images, as far as the stored manifests tell. It keeps only hashes, since there may be
+// millions.
+type usage struct {
+	store *store.Store
+	seed  maphash.Seed
+	read  map[uint64]bool // true for a manifest that was read
+}
+
+func (u usage) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
+
+func (u usage) has(digest string) bool {
+	_, ok := u.read[u.hash(digest)]
+	return ok
+}
+
+// addRecords adds the images of the records after a revision.
+func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uint64) error {
+	for rec := range snap.Since(after) {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		u.add(rec.GetHistory()...)
+		for _, root := range desired.Roots(rec) {
+			u.add(root.GetDigest())
+		}
+	}
+	return nil
+}
+
+// add adds manifests with everything under them.
+func (u usage) add(digests ...string) {
+	for open := slices.Clone(digests); len(open) > 0; open = open[1:] {
+		if u.read[u.hash(open[0])] {
+			continue
+		}
+		u.read[u.hash(open[0])] = true
+		m, _ := u.store.PeekManifest(open[0])
+		p, _ := registry.ParseManifest(registry.Manifest(m)) // nothing is known under one that can't be read
+		for _, child := range p.Children {
+			open = append(open, child.GetDigest())
+		}
+		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
+			if h := u.hash(b.GetDigest()); !u.read[h] {
+				u.read[h] = false
+			}
+		}
+	}
+}
+
+// tidyIndex forgets the blobs and manifests that are not in use, and that the registry no longer has. What it still has
+// can be mounted instead of fetched. It reports whether another part should follow.
+func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
+	places, err := c.Store.Places(c.tidied, maxChecked, inUse)
+	if err != nil {
+		return false, err
+	}
+	pace := wait.NewPace(maxChecked, c.Config.Sweep.Interval, nil)
+	gone := map[string][]string{}
+	for _, p := range places {
+		if err = pace.Wait(ctx, 1); err != nil {
+			break
+		}
+		if err = c.find(ctx, p); errors.Is(err, registry.ErrUnavailable) {
+			break
+		}
+		if errors.Is(err, registry.ErrNotFound) {
+			gone[p.Repository] = append(gone[p.Repository], p.Digest)
+		}
+		c.tidied, err = p.Digest, nil
+	}
+	if err == nil && len(places) < maxChecked {
+		c.tidied = ""
+	}
+	forgotten := 0
+	for name, digests := range gone {
+		forgotten += len(digests)
+		err = errors.Join(err, c.Store.ForgetAll(name, digests...))
+	}
+	return c.tidied != "" && forgotten > maxChecked/2, err
+}
+
+// find returns ErrNotFound if the registry does not have what an entry of the index says.
+func (c *Collector) find(ctx context.Context, p store.Place) (err error) {
+	repo, _ := c.Names.CatalogName(p.Repository)
+	if p.Manifest {
+		_, err = c.Registry.Resolve(ctx, repo, p.Digest)
+	} else {
+		_, err = c.Registry.StatBlob(ctx, repo, p.Digest)
+	}
+	return err
+}

@@ -1,0 +1,200 @@
+package expiry
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// A question names records by their revisions: expired ones, or those that a partial catalog does not need.
+// A root removes from it what its own registry has, then what
+// each member has, and then what each child has. So it asks nobody about an image that it has found already.
+//
+// No site gets an expired image, so a root remembers who lacks which. A record thus leaves although the sites are
+// never all connected at the same time.
+
+const (
+	// maxAsked bounds the revisions in one question.
+	maxAsked = 50_000
+	// askTimeout bounds the wait for a child of headquarters. Each tier below waits half as long as the one above.
+	askTimeout = 4 * time.Minute
+)
+
+var errAway = errors.New("the group is not attached")
+
+// peer is another member, or a child group with all groups below it.
+type peer struct{ epoch, site, group string }
+
+// Unused answers the question of another agent.
+func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*adminv1.UnusedResponse, error) {
+	asked, ok := fromRuns(req.GetRuns(), maxAsked)
+	if !ok {
+		return nil, status.Errorf(codes.InvalidArgument, "runs must be pairs that name at most %d revisions", maxAsked)
+	}
+	return &adminv1.UnusedResponse{Runs: toRuns(c.unused(ctx, req.GetEpoch(), asked, req.GetHere()))}, nil
+}
+
+// unused returns those of some sorted revisions whose records no site of this group, or below it, has. With here, only
+// this site counts.
+func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, here bool) []uint64 {
+	snap := c.Node.Catalog()
+	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !here && !c.Node.IsRoot() {
+		return nil
+	}
+	listed := c.lister(ctx)
+	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(snap, r, listed) })
+	if here {
+		return asked
+	}
+	// What a silent peer may have stays in the question, so that the others' answers are known in the next round.
+	var unknown []uint64
+	all := c.peers(snap)
+	for _, p := range all {
+		open := c.notLacking(snap, p, asked)
+		if len(open) == 0 {
+			continue
+		}
+		lacks, err := c.ask(ctx, p, open)
+		if err != nil {
+			c.Logger.Debug("expired records stay, since a site may have them", "error", err)
+			unknown = union(unknown, open)
+			continue
+		}
+		c.remember(snap, p, lacks)
+		asked = without(asked, without(open, lacks))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.lacks, func(p peer, _ []uint64) bool { return !slices.Contains(all, p) })
+	return without(asked, unknown)
+}
+
+// mayHave reports whether this site's registry may have the tag of the record with a revision.
+func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func(catalog.Ref) bool) bool {
+	if revision > snap.Position().GetRevision() {
+		return true
+	}
+	rec := snap.At(revision)
+	if rec == nil || c.Registry == nil { // the group does not subscribe to it, or it has changed since
+		return false
+	}
+	if c.Comparing() {
+		return true
+	}
+	if !catalog.Optional(rec) && (revision > c.Refs.Reached() || c.Refs.Pending(catalog.RefOf(rec)) != nil) {
+		return true // it may be on its way
+	}
+	st, err := c.Refs.Stored(catalog.RefOf(rec))
+	if err != nil || st.Known || !catalog.Expired(rec) {
+		return err != nil || st.Shows()
+	}
+	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
+	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))
+	return err != nil || indexed && listed(catalog.RefOf(rec))
+}
+
+// lister returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
+func (c *Collector) lister(ctx context.Context) func(catalog.Ref) bool {
+	failed, tags := map[string]bool{}, map[catalog.Ref]bool{}
+	return func(ref catalog.Ref) bool {
+		repo := ref.Repository
+		if _, asked := failed[repo]; !asked {
+			failed[repo] = false
+			for tag, err := range c.Registry.Tags(ctx, repo) {
+				tags[catalog.Ref{Repository: repo, Tag: tag}] = true
+				failed[repo] = err != nil && !errors.Is(err, registry.ErrNotFound)
+			}
+		}
+		return failed[repo] || tags[ref]
+	}
+}
+
+// peers returns the other members with a registry, and the children. A group is also a child if it is attached here,
+// or if no group between the two is known.
+func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
+	epoch := snap.Position().GetEpoch()
+	for _, m := range snap.Members() {
+		if m.GetSite() != c.Config.Site && m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
+			all = append(all, peer{epoch: epoch, site: m.GetSite()})
+		}
+	}
+	attached := map[string]bool{}
+	for _, t := range c.Node.Tunnels() {
+		attached[t.Group] = true
+	}
+	for g := range snap.Groups() {
+		_, hasParent := snap.Group(grouppath.Parent(g.GetPath()))
+		isChild := !hasParent || grouppath.Parent(g.GetPath()) == c.Config.Group || attached[g.GetPath()]
+		if isChild && grouppath.Below(g.GetPath(), c.Config.Group) {
+			all = append(all, peer{epoch: epoch, group: g.GetPath()})
+		}
+	}
+	return all
+}
+
+// notLacking returns the revisions of which it is not known that a peer lacks them.
+func (c *Collector) notLacking(snap *catalog.Snapshot, p peer, asked []uint64) []uint64 {
+	g, isGroup := snap.Group(p.group)
+	return slices.DeleteFunc(without(asked, c.lacking(p)), func(r uint64) bool {
+		rec := snap.At(r)
+		return rec == nil || isGroup && !catalog.MatchScope(g.GetDemand(), rec.GetRepository())
+	})
+}
+
+func (c *Collector) lacking(p peer) []uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	known, _ := fromRuns(c.lacks[p], -1)
+	return known
+}
+
+// remember notes that a peer lacks some records, and forgets those that have changed.
+func (c *Collector) remember(snap *catalog.Snapshot, p peer, lacks []uint64) {
+	known := slices.DeleteFunc(union(c.lacking(p), lacks), func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.lacks == nil {
+		c.lacks = map[peer][]uint64{}
+	}
+	c.lacks[p] = toRuns(known)
+}
+
+// ask returns those of some revisions that a peer lacks. An older agent returns an error.
+func (c *Collector) ask(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(strings.Count(c.Config.Group, "/"), 5))
+	defer cancel()
+	client, err := c.clientOf(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site),
+		&adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""})
+	lacks, _ := fromRuns(resp.GetRuns(), maxAsked)
+	return without(asked, without(asked, lacks)), err
+}
+
+func (c *Collector) clientOf(ctx context.Context, p peer) (adminv1.AdminServiceClient, error) {
+	if p.site != "" {
+		return c.Reach(ctx, p.site)
+	}
+	for _, t := range c.Node.Tunnels() {
+		if t.Group == p.group {
+			return adminv1.NewAdminServiceClient(t.Conn), nil
+		}
+	}
+	return nil, errAway
+}

@@ -1,0 +1,225 @@
+package pins
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// publish.digests pins images that are pushed without a tag. Clients push the parts of an index in the same way, and
+// some add the tag later. So all pushes to such a repository are listed, and judged together when it has become quiet.
+
+const (
+	// quietTime is how long a repository must have had no push.
+	quietTime = 2 * time.Minute
+	// busyTime is how long a push waits at most for that.
+	busyTime = 30 * time.Minute
+	// lateTime is how long a failure is retried, and how long after a part its index may come.
+	lateTime = 24 * time.Hour
+	// overlap is how far each search for missed pushes reaches back before the last one. It allows for the registry's clock.
+	overlap = time.Hour
+
+	// pushedKeys is the prefix of the store's keys for pushes. The repository, "@" and the digest follow, and taggedMark
+	// if the push had a tag. The value is its time.
+	pushedKeys = "pushed/"
+	taggedMark = "+"
+	searchKey  = "untagged pushes"
+
+	automatic = "publish.digests" // the actor
+)
+
+// search says from when pushes without a tag count in the repositories with some patterns.
+type search struct {
+	Patterns []string
+	From     time.Time
+}
+
+func (p *Pinner) pinsPushes(repo string) bool {
+	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) && p.Desired.Publishes(catalog.Ref{Repository: repo})
+}
+
+// Notice lists a push that the registry has reported.
+func (p *Pinner) Notice(ev registry.Event) {
+	if ev.Action != registry.ActionPush || ev.Digest == "" || !p.pinsPushes(ev.Repository) {
+		return
+	}
+	key := pushedKeys + ev.Repository + "@" + ev.Digest
+	if ev.Tag != "" {
+		key += taggedMark
+	}
+	if err := p.Store.WriteValue(key, time.Now()); err != nil {
+		p.Logger.Warn("storing a push by digest failed", "repository", ev.Repository, "digest", ev.Digest, "error", err)
+	}
+	p.Pushed.Set()
+}
+
+// PinPushes pins images that are pushed without a tag, until ctx ends.
+func (p *Pinner) PinPushes(ctx context.Context) {
+	var searched time.Time
+	every := 3 * time.Duration(p.Config.Sweep.Interval)
+	for alive := true; alive; {
+		var err error
+		if time.Since(searched) >= every {
+			searched, err = time.Now(), p.searchMissed(ctx)
+		}
+		waiting, jerr := p.judgeAll(ctx)
+		if err = errors.Join(err, jerr); err != nil && ctx.Err() == nil {
+			p.Logger.Warn("pushes by digest can't be published now", "error", err)
+		}
+		wait := every - time.Since(searched)
+		if waiting {
+			wait = min(wait, quietTime/4)
+		} else if len(p.Config.Publish.Digests) == 0 {
+			return
+		}
+		_, alive = p.Pushed.Wait(ctx, time.Second, wait)
+	}
+}
+
+// searchMissed lists the pushes of which no notification came. Only Harbor can tell them.
+func (p *Pinner) searchMissed(ctx context.Context) error {
+	var s search
+	if err := p.Store.ReadValue(searchKey, &s); err != nil {
+		return err
+	}
+	now := time.Now()
+	if !slices.Equal(s.Patterns, p.Config.Publish.Digests) {
+		return p.Store.WriteValue(searchKey, search{p.Config.Publish.Digests, now}) // older images are no pushes
+	}
+	if len(s.Patterns) == 0 || p.Config.Registry.Type != registry.TypeHarbor || p.Node.Catalog().Settings() == nil {
+		return nil
+	}
+	var errs []error
+	for name, err := range p.Registry.Repositories(ctx) {
+		if err != nil {
+			return err
+		}
+		repo, known := p.CatalogName(name)
+		if !known || !p.pinsPushes(repo) {
+			continue
+		}
+		untagged, err := p.Registry.Untagged(ctx, repo)
+		if !errors.Is(err, registry.ErrProxyCache) {
+			errs = append(errs, err)
+		}
+		for digest, at := range untagged {
+			if _, pinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest)); !pinned && at.After(s.From) {
+				errs = append(errs, p.Store.WriteValue(pushedKeys+repo+"@"+digest, slices.MinFunc([]time.Time{at, now}, time.Time.Compare)))
+			}
+		}
+	}
+	if err := errors.Join(errs...); err != nil || now.Sub(s.From) < overlap {
+		return err
+	}
+	return p.Store.WriteValue(searchKey, search{s.Patterns, now.Add(-overlap)})
+}
+
+// judgeAll judges the pushes to repositories that are quiet, and reports whether any pushes may still wait.
+func (p *Pinner) judgeAll(ctx context.Context) (waiting bool, err error) {
+	stored, err := p.Store.Values(pushedKeys)
+	repos := map[string]map[string]time.Time{}
+	for key, value := range stored {
+		var at time.Time
+		_ = json.Unmarshal(value, &at) // a push without a time is old
+		repo, push, _ := strings.Cut(key, "@")
+		if repos[repo] == nil {
+			repos[repo] = map[string]time.Time{}
+		}
+		repos[repo][push] = at
+	}
+	for repo, pushes := range repos {
+		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
+		if time.Since(times[len(times)-1]) >= quietTime || time.Since(times[0]) >= busyTime {
+			err = errors.Join(err, p.judge(ctx, repo, pushes))
+		}
+	}
+	return len(repos) > 0, err
+}
+
+// judge pins those pushes to a repository that are images of their own, and removes them from the list.
+func (p *Pinner) judge(ctx context.Context, repo string, pushes map[string]time.Time) error {
+	r, err := p.Begin(automatic, 0)
+	if err != nil {
+		return err
+	}
+	taken := p.wholeImages(ctx, repo) // which includes all that this agent puts
+	for c := range p.Node.Catalog().AllConflicts() {
+		taken[c.GetTarget().GetDigest()] = "a conflict"
+	}
+	for push := range pushes {
+		digest, tagged := strings.CutSuffix(push, taggedMark)
+		parts, err := p.parts(ctx, repo, digest)
+		if errors.Is(err, transfer.ErrUnavailable) {
+			return err
+		}
+		if tagged {
+			taken[digest] = digest
+		}
+		for _, part := range parts {
+			taken[part] = digest
+			if err := p.withdraw(ctx, catalog.PinRef(repo, part)); err != nil {
+				return err
+			}
+		}
+	}
+	// Harbor sends no notification of a tag that is added through its API.
+	untagged, unlisted := p.Registry.Untagged(ctx, repo)
+	if errors.Is(unlisted, registry.ErrUnavailable) {
+		return unlisted
+	}
+	var errs []error
+	for push, at := range pushes {
+		if time.Since(at) < quietTime {
+			continue
+		}
+		_, listed := untagged[push]
+		if taken[push] == "" && !strings.HasSuffix(push, taggedMark) && (listed || unlisted != nil) && p.pinsPushes(repo) {
+			pin := catalog.PinRef(repo, push)
+			if err := r.pinPush(ctx, pin); err != nil && time.Since(at) < lateTime {
+				errs = append(errs, err)
+				continue
+			} else if err != nil {
+				p.Events.Warning("PinFailed", pin.String(), fmt.Sprintf("it was pushed without a tag, and can't be "+
+					"pinned: %s", wording.Of(err)))
+			}
+		}
+		errs = append(errs, p.Store.PutValue(pushedKeys+repo+"@"+push, nil))
+	}
+	return errors.Join(errs...)
+}
+
+// pinPush pins a manifest, unless it is gone or refers to another one.
+func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
+	if m, err := r.Content.ReadManifest(ctx, pin.Repository, catalog.PinnedDigest(pin.Tag)); err == nil {
+		if parsed, err := registry.ParseManifest(registry.Manifest(m)); err != nil || parsed.Subject != nil {
+			return nil //nolint:nilerr // it is no image
+		}
+	}
+	if _, _, err := r.Pin(ctx, pin); status.Code(err) != codes.NotFound {
+		return err
+	}
+	return nil
+}
+
+// withdraw ends the automatic pin of a manifest whose index has come late.
+func (p *Pinner) withdraw(ctx context.Context, pin catalog.Ref) error {
+	rec, _ := p.Node.Catalog().Get(pin)
+	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || time.Since(rec.GetPublishedAt().AsTime()) > lateTime {
+		return nil
+	}
+	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automatic)
+	return err
+}

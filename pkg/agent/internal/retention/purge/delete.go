@@ -1,0 +1,197 @@
+package purge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// usedError lists what needs a manifest of the image, and what a purge must not delete.
+type usedError struct {
+	records []string // published refs
+	tags    []string // other tags in the registry
+	images  []string // without a tag, as repository@digest: those that are held, and indexes
+	whole   bool     // they need the image itself, so nothing was deleted
+}
+
+func (e *usedError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
+func (e *usedError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
+
+// deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them. It returns a
+// *usedError if any is left. Blobs are left to the registry, which alone knows all that needs them.
+func (i *image) deleteManifests(ctx context.Context) error {
+	tags, err := i.readTags(ctx)
+	if err != nil {
+		return err
+	}
+	own, needed, users, err := i.sortTags(ctx, tags)
+	switch {
+	case err != nil:
+		return err
+	case needed.has[i.digest]:
+		users.whole = true
+		return users
+	case i.isKept(): // it was pushed again meanwhile
+		return errBusy
+	}
+	for _, ref := range own {
+		defer i.Queue.Add(queue.KeyOf(ref))
+	}
+	for _, digest := range needed.without(i.note.Manifests) {
+		err := i.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
+		if err == nil {
+			err = i.deleteManifest(ctx, digest)
+		}
+		if err == nil {
+			continue
+		}
+		if errors.Is(err, registry.ErrUnavailable) || errors.Is(err, errStays) {
+			return err
+		}
+		indexes := i.untaggedWith(ctx, digest)
+		if len(indexes) == 0 {
+			return err
+		}
+		for _, index := range indexes {
+			if name := i.repo + "@" + index; !slices.Contains(users.images, name) {
+				users.images = append(users.images, name)
+			}
+		}
+		if digest == i.digest {
+			break // its parts can't be deleted either
+		}
+	}
+	if len(users.all()) > 0 {
+		return users
+	}
+	return nil
+}
+
+// deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.
+func (i *image) deleteManifest(ctx context.Context, digest string) error {
+	if digest == "" {
+		return nil
+	}
+	has, err := i.has(ctx, digest)
+	if has {
+		if err = unlessAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest)); err == nil {
+			has, err = i.has(ctx, digest)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if has {
+		return fmt.Errorf("%s: %w", digest, errStays)
+	}
+	return i.Store.Forget(i.repo, digest)
+}
+
+// untaggedWith returns the other indexes in the repository that name a manifest, for which some registries refuse to
+// delete it. Only Harbor lists those without a tag. Elsewhere the records know what their tags had before.
+func (i *image) untaggedWith(ctx context.Context, digest string) (indexes []string) {
+	untagged, _ := i.Registry.Untagged(ctx, i.repo) // it only explains a refusal
+	candidates := slices.Collect(maps.Keys(untagged))
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		candidates = append(append(candidates, rec.GetTarget().GetDigest()), rec.GetHistory()...)
+	}
+	slices.Sort(candidates)
+	for _, index := range slices.Compact(candidates) {
+		var under content
+		if slices.Contains(i.note.Manifests, index) || under.add(ctx, i.read, index) != nil || !under.has[digest] {
+			continue
+		}
+		if has, _ := i.has(ctx, index); has {
+			indexes = append(indexes, index)
+		}
+	}
+	return indexes
+}
+
+// readTags returns the tags of the repository with their digests.
+func (i *image) readTags(ctx context.Context) (map[string]string, error) {
+	tags, err := i.Registry.TagDigests(ctx, i.repo)
+	if err != nil {
+		return nil, unlessAbsent(err)
+	}
+	for tag, digest := range tags {
+		if digest == "" {
+			if tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag}); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return tags, nil
+}
+
+// sortTags returns the tags that go with the image, the manifests that the other tags, the records and the holds of the
+// repository need, and those of them that need a manifest of the image.
+func (i *image) sortTags(
+	ctx context.Context, tags map[string]string,
+) (own []catalog.Ref, needed *content, users *usedError, err error) {
+	needed, users = new(content), new(usedError)
+	holds, err := i.Registry.HoldsFor(i.repo)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	need := func(list *[]string, name string, roots ...string) {
+		if err != nil {
+			return
+		}
+		var under content
+		err = under.add(ctx, i.read, roots...)
+		needed.include(under.manifests, nil)
+		if len(under.without(i.note.Manifests)) < len(i.note.Manifests) && !slices.Contains(users.all(), name) {
+			*list = append(*list, name)
+		}
+	}
+	var live content
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		need(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveRoots(rec)...)
+		live.include(liveRoots(rec), nil)
+	}
+	for _, tag := range slices.Sorted(maps.Keys(tags)) {
+		ref, shown := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
+		if _, fallback := registry.IsFallbackTag(tag); fallback || shown == "" {
+			continue
+		}
+		if registry.IsHoldTag(tag) {
+			holds[shown] = true
+			continue
+		}
+		if shown == i.digest {
+			if ours, err := i.isOurs(ref); err != nil {
+				return nil, nil, nil, err
+			} else if ours {
+				own, i.named = append(own, ref), ref
+				continue
+			}
+			i.Queue.Add(queue.KeyOf(ref))
+		}
+		need(&users.tags, pasted.Pins(ref.String()), shown)
+	}
+	for _, held := range live.without(slices.Sorted(maps.Keys(holds))) {
+		if held != i.digest {
+			need(&users.images, i.repo+"@"+held, held)
+		}
+	}
+	return own, needed, users, err
+}
+
+// isOurs reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
+// delivered or published may be a new push, and the keeper decides about it.
+func (i *image) isOurs(ref catalog.Ref) (bool, error) {
+	st, err := i.Refs.Stored(ref)
+	snap := i.Node.Catalog()
+	rec, _ := snap.Get(ref)
+	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.In(snap).BaseRevision <= snap.Position().GetRevision()
+	return delivered || !i.Config.Headquarters() && i.had(rec), err
+}

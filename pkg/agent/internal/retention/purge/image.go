@@ -1,0 +1,279 @@
+package purge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// noteKeys is the prefix of the store's keys for notes. The repository, "@" and the digest follow.
+	noteKeys = "purge/"
+	// collectionCheck is the time between two questions for the layers of a purged image. Harbor does not collect a blob
+	// within two hours after such a question, so they must be rare, and not at the same time each day.
+	collectionCheck = 7 * time.Hour
+)
+
+// errBusy means that a transfer still writes the image, or that the catalog has just changed.
+var errBusy = errors.New("the image is in use")
+
+// errStays means that the registry still has a manifest after it has accepted its deletion.
+var errStays = errors.New("the registry still serves a manifest that it has deleted")
+
+// note is what the store has of a purged image. It is written before anything is deleted, since only the manifests say
+// what belongs to the image.
+type note struct {
+	Manifests []string // each before its children
+	Blobs     []string // after the removal: those that the registry may still have
+	Removed   bool
+	Checked   bool      // after the removal, the registry had none of the manifests; releases up to 0.3.0 did not ask
+	Returned  bool      // it was removed, and the registry has had it again since
+	AskAt     time.Time // when the registry is asked for the blobs
+}
+
+// image is one attempt to remove one image.
+type image struct {
+	*Purger
+	rec          *catalogv1.Record
+	repo, digest string
+	named        catalog.Ref // for messages: a tag that shows the image, if there is one
+	note         note
+}
+
+// remove removes what is left of the image, and returns its state.
+func (i *image) remove(ctx context.Context) (string, error) {
+	if !i.Config.Headquarters() {
+		if err := i.Node.CheckRecord(i.rec); err != nil {
+			return "", err
+		}
+	}
+	if i.isKept() {
+		return view.PurgeKept, i.Store.PutValue(i.key(), nil)
+	}
+	if err := i.Store.ReadValue(i.key(), &i.note); err != nil {
+		return "", err
+	}
+	if err := i.stopDeliveries(); err != nil {
+		return "", err
+	}
+	present, err := i.isPresent(ctx)
+	if err == nil && (present || !i.note.Checked) {
+		err = i.removeAll(ctx, present)
+	}
+	if err != nil {
+		return "", err
+	}
+	return i.checkCollected(ctx)
+}
+
+func (i *image) key() string { return noteKeys + i.repo + "@" + i.digest }
+
+// HasRemoved reports whether this site has carried out the purge of an image. If the registry has the image, it has
+// then come after the purge.
+func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
+	i := &image{Purger: p, repo: repo, digest: digest}
+	err := p.Store.ReadValue(i.key(), &i.note)
+	return i.note.Removed || i.note.Returned, err
+}
+
+// isKept reports whether a record has the image now.
+func (i *image) isKept() bool {
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		if desired.HasContent(rec, i.digest) {
+			return true
+		}
+	}
+	return false
+}
+
+// had reports whether a record had the image before.
+func (i *image) had(rec *catalogv1.Record) bool {
+	return rec.GetTarget().GetDigest() == i.digest || slices.Contains(rec.GetHistory(), i.digest)
+}
+
+// stopDeliveries returns errBusy while a delivery of the image runs, and ends it. No new one begins.
+func (i *image) stopDeliveries() error {
+	underway := map[string]bool{}
+	if i.Underway(i.repo, underway); !underway[i.digest] {
+		return nil
+	}
+	for rec := range i.Node.Catalog().Repository(i.repo) {
+		if i.had(rec) {
+			i.Refs.Unkeep(catalog.RefOf(rec))
+		}
+	}
+	return errBusy
+}
+
+// isPresent reports whether the registry has the image, in its repository or under a hold.
+func (i *image) isPresent(ctx context.Context) (bool, error) {
+	if i.Registry == nil {
+		return false, nil
+	}
+	if held, err := i.Registry.HasHold(i.repo, i.digest); held || err != nil {
+		return held, err
+	}
+	return i.has(ctx, i.digest)
+}
+
+// has reports whether the repository has a manifest.
+func (i *image) has(ctx context.Context, digest string) (bool, error) {
+	_, err := i.Registry.Resolve(ctx, i.repo, digest)
+	if err == nil || errors.Is(err, registry.ErrPullRule) {
+		return true, nil
+	}
+	return false, unlessAbsent(err)
+}
+
+// unlessAbsent returns an error, unless it says that there is nothing to remove.
+func unlessAbsent(err error) error {
+	if errors.Is(err, registry.ErrNotFound) || errors.Is(err, store.ErrNotFound) || local.IsClosed(err) {
+		return nil
+	}
+	return err
+}
+
+// removeAll removes the image from the caches, and from the registry even if that fails.
+func (i *image) removeAll(ctx context.Context, present bool) error {
+	if err := i.survey(ctx); err != nil {
+		return err
+	}
+	needed, err := i.dropCached()
+	if i.Registry != nil {
+		err = errors.Join(i.deleteManifests(ctx), i.Registry.Releaser().Release(ctx, i.repo, i.digest), err)
+	}
+	if err != nil {
+		return err
+	}
+	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, time.Now(); present {
+		i.note.AskAt = time.Now().Add(i.askEvery())
+		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
+	}
+	i.note.Blobs = needed.without(i.note.Blobs)
+	if err := i.Store.Forget(i.repo, i.note.Blobs...); err != nil {
+		return err
+	}
+	return i.Store.WriteValue(i.key(), i.note)
+}
+
+// survey adds everything under the image and its referrers to the note, and stores that.
+func (i *image) survey(ctx context.Context) error {
+	var found content
+	roots := []string{i.digest}
+	if i.rec.GetTarget().GetDigest() == i.digest {
+		roots = digestsOf(desired.Roots(i.rec))
+	}
+	for asked := 0; len(roots) > 0; {
+		if err := found.add(ctx, i.read, roots...); err != nil {
+			return err
+		}
+		for roots = nil; i.Registry != nil && asked < len(found.manifests); asked++ {
+			referrers, err := i.Registry.Referrers(ctx, i.repo, found.manifests[asked])
+			if err := unlessAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
+				return err
+			}
+			roots = append(roots, digestsOf(referrers)...)
+		}
+	}
+	found.include(i.note.Manifests, i.note.Blobs)
+	i.note = note{Manifests: found.manifests, Blobs: found.blobs, Returned: i.note.Removed || i.note.Returned}
+	return i.Store.WriteValue(i.key(), i.note)
+}
+
+// dropCached removes from the spool and the cache of manifests what only this image needs. If its manifest is not known
+// here, any complete blob that no record needs may be one of its layers.
+func (i *image) dropCached() (needed *content, _ error) {
+	spool, blobs := i.Store.Spool(), i.note.Blobs
+	if len(blobs) == 0 {
+		for _, b := range spool.List() {
+			if b.Committed {
+				blobs = append(blobs, b.Digest)
+			}
+		}
+	}
+	needed = i.neededByCatalog(slices.Concat(blobs, i.note.Manifests))
+	var errs []error
+	for _, digest := range i.withDeltas(needed.without(blobs)) {
+		if err := spool.Remove(digest, nil); errors.Is(err, store.ErrBusy) {
+			errs = append(errs, errBusy)
+		} else {
+			errs = append(errs, unlessAbsent(err))
+		}
+	}
+	return needed, errors.Join(append(errs, i.Store.RemoveManifests(needed.without(i.note.Manifests)...))...)
+}
+
+// withDeltas adds the deltas in the spool that lead to some blobs, unless an earlier pass has removed them.
+func (i *image) withDeltas(blobs []string) (all []string) {
+	if i.note.Removed || len(blobs) == 0 {
+		return blobs
+	}
+	for _, b := range i.Store.Spool().List() {
+		if r, err := i.Store.Spool().Open(b.Digest); err == nil {
+			if layerdelta.LeadsTo(r, blobs) {
+				all = append(all, b.Digest)
+			}
+			r.Close()
+		}
+	}
+	return append(all, blobs...)
+}
+
+// checkCollected returns the state of an image whose manifests are gone.
+func (i *image) checkCollected(ctx context.Context) (string, error) {
+	n := &i.note
+	if i.Registry != nil && len(n.Blobs) > 0 && !time.Now().Before(n.AskAt) {
+		// The image that replaces this one mostly has some of its layers.
+		for n.Blobs = i.neededByCatalog(n.Blobs).without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
+			_, err := i.Registry.StatBlob(ctx, i.repo, n.Blobs[0])
+			if err == nil {
+				break
+			}
+			if unlessAbsent(err) != nil {
+				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
+			}
+		}
+		n.AskAt = time.Now().Add(i.askEvery())
+		if err := i.Store.WriteValue(i.key(), n); err != nil {
+			return "", err
+		}
+	}
+	if i.Registry != nil && len(n.Blobs) > 0 {
+		return view.PurgeAwaitsGC, nil
+	}
+	return view.Purged, nil
+}
+
+// askEvery returns the time between two questions for blobs. The embedded registry, too, takes a question for a use.
+func (p *Purger) askEvery() time.Duration {
+	if r := p.Config.Registry; r.Type == "embedded" {
+		return r.GC.Grace + 2*r.GC.Interval
+	}
+	return collectionCheck
+}
+
+// forgetEnded removes the notes of the images that no task lists.
+func (p *Purger) forgetEnded() error {
+	notes, err := p.Store.Values(noteKeys)
+	for ref, t := range p.tasks {
+		for _, digest := range t.rec.GetLifecycle().GetPurged() {
+			delete(notes, ref.Repository+"@"+digest)
+		}
+	}
+	for key := range notes {
+		err = errors.Join(err, p.Store.PutValue(noteKeys+key, nil))
+	}
+	return err
+}

@@ -1,0 +1,240 @@
+// Package purge removes purged images from this site: from its registry, its spool and its cache of manifests. It runs at
+// witnesses too, and beside the keeper, so that neither a freeze nor a setting for drift delays it.
+package purge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// maxDelay bounds the wait after a failed attempt.
+	maxDelay = time.Minute
+	// patience is the number of attempts during which another tag is no refusal. The keeper may be about to remove it, or
+	// to publish it.
+	patience = 5
+	// maxDescribed bounds the purges of one state whose problems a report describes.
+	maxDescribed = 20
+)
+
+// states are ordered by how much is left. A record has the last one that any of its images has.
+var states = []string{view.Purged, view.PurgeAwaitsGC, view.PurgeKept, view.PurgeWaits, view.PurgeRefused}
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	// CheckRecord returns an error if a record's signature does not verify.
+	CheckRecord(*catalogv1.Record) error
+}
+
+// Purger carries out the purges in the catalog, and checks at each sweep's interval that their images stay away.
+type Purger struct {
+	Config   *config.Config
+	Env      *env.Env
+	Node     Node
+	Registry *local.Registry // nil at a witness
+	Store    naming.Store
+	Refs     *refs.Table
+	Queue    refs.Queue
+	// Underway adds the digests that deliveries in progress put into a repository.
+	Underway  func(repo string, digests map[string]bool)
+	Explainer *causes.Explainer
+	Changed   wait.Notifier // set when the site has something new to report
+	Events    *telemetry.Events
+	Logger    *slog.Logger
+
+	// Only Run changes these. It holds mu for what Report reads.
+	mu       sync.Mutex
+	position *catalogv1.Position // up to which tasks has every purge
+	tasks    map[catalog.Ref]*task
+}
+
+// task is one record that is a purge.
+type task struct {
+	rec      *catalogv1.Record
+	state    string
+	problem  *treev1.Trouble
+	failures int
+	due      time.Time
+}
+
+// Run carries out purges until ctx ends. The site must have its catalog.
+func (p *Purger) Run(ctx context.Context) {
+	changes, stop := p.Node.Watch()
+	defer stop()
+	for {
+		var due <-chan time.Time
+		if snap := p.Node.Catalog(); desired.IsComplete(snap) {
+			p.follow(snap)
+			if len(p.tasks) > 0 {
+				next := slices.MinFunc(slices.Collect(maps.Values(p.tasks)), func(x, y *task) int {
+					return cmp.Or(x.due.Compare(y.due), cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()))
+				})
+				if !next.due.After(time.Now()) && ctx.Err() == nil {
+					p.attempt(ctx, next)
+					continue
+				}
+				due = time.After(time.Until(next.due))
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changes:
+		case <-due:
+		}
+	}
+}
+
+// follow makes the tasks equal to the purges of a catalog. A change in its repository makes a task due, since that may
+// keep the image, or no longer keep it.
+func (p *Purger) follow(snap *catalog.Snapshot) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pos, seen := snap.Position(), p.position.GetRevision()
+	replaced := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
+	if replaced {
+		p.tasks, seen = map[catalog.Ref]*task{}, 0
+	}
+	for rec := range snap.MarkedSince(seen) {
+		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
+			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: view.PurgeWaits}
+		}
+	}
+	changed := map[string]bool{}
+	if !replaced { // otherwise all tasks are new
+		for rec := range snap.Since(seen) {
+			changed[rec.GetRepository()] = true
+		}
+	}
+	ended := false
+	for ref, t := range p.tasks {
+		if rec, _ := snap.Get(ref); !catalog.IsPurge(rec) {
+			delete(p.tasks, ref)
+			ended = true
+		} else if t.rec = rec; changed[ref.Repository] && t.due.After(time.Now()) {
+			t.due = time.Now()
+		}
+	}
+	if ended || replaced {
+		if err := p.forgetEnded(); err != nil {
+			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
+		}
+	}
+	p.position = pos
+}
+
+// attempt removes what is left of the images of a task.
+func (p *Purger) attempt(ctx context.Context, t *task) {
+	worst, ref := view.Purged, catalog.RefOf(t.rec)
+	var problem *treev1.Trouble
+	for _, digest := range t.rec.GetLifecycle().GetPurged() {
+		img := &image{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, named: ref}
+		state, err := img.remove(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		var why *treev1.Trouble
+		if err != nil {
+			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
+			state, why = p.explain(img.named, err, t.failures)
+		}
+		if slices.Index(states, state) > slices.Index(states, worst) {
+			worst, problem = state, why
+		}
+	}
+	if worst == view.PurgeRefused && t.state != worst {
+		p.Events.Warning("PurgeRefused", ref.String(), problem.GetSummary())
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t.state, t.problem = worst, problem
+	if worst == view.PurgeWaits || worst == view.PurgeRefused {
+		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxDelay, 0))
+		t.failures++
+	} else {
+		wait := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
+		if worst == view.PurgeAwaitsGC {
+			wait = min(wait, max(p.askEvery(), time.Second))
+		}
+		t.due, t.failures = time.Now().Add(wait), 0
+	}
+	p.Changed.Set()
+}
+
+// explain returns the state after an error, and what a person can do. A refusal needs a person.
+func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
+	var used *usedError
+	switch {
+	case errors.Is(err, errBusy):
+		return view.PurgeWaits, nil
+	case errors.As(err, &used) && len(used.records) == len(used.all()):
+		if used.whole {
+			return view.PurgeKept, causes.PurgeShared(used.records)
+		}
+		return view.PurgeKept, causes.PurgePartStays(used.records)
+	case failures < patience && (used != nil || errors.Is(err, errStays)):
+		return view.PurgeWaits, nil
+	case used != nil && len(used.images) == 0:
+		return view.PurgeRefused, causes.PurgeBlocked(used.all())
+	case used != nil:
+		return view.PurgeRefused, causes.PurgeShared(used.all())
+	case errors.Is(err, registry.ErrReferenced):
+		return view.PurgeRefused, causes.PurgeReferenced(ref.Repository)
+	case errors.Is(err, errStays):
+		return view.PurgeRefused, causes.PurgeIgnored()
+	}
+	for _, refusal := range []error{registry.ErrImmutable, registry.ErrDenied, registry.ErrUnauthorized,
+		registry.ErrUnsupported, registry.ErrReadOnly, registry.ErrShadow} {
+		if errors.Is(err, refusal) {
+			return view.PurgeRefused, p.Explainer.Explain(ref, err)
+		}
+	}
+	return view.PurgeWaits, p.Explainer.Explain(ref, err)
+}
+
+// Report returns how far this site is with each purge.
+func (p *Purger) Report() *treev1.PurgeReport {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	report := &treev1.PurgeReport{Revision: p.position.GetRevision()}
+	described := map[string]int{} // by state, so that kept parts can't hide a refusal
+	newestFirst := func(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
+	for _, t := range slices.SortedFunc(maps.Values(p.tasks), newestFirst) {
+		if t.state == view.Purged {
+			report.Done = append(report.Done, t.rec.GetRevision())
+			continue
+		}
+		open := &treev1.OpenPurge{Revision: t.rec.GetRevision(), State: t.state}
+		if t.problem != nil && described[t.state] < maxDescribed {
+			open.Trouble = t.problem
+			described[t.state]++
+		}
+		report.Open = append(report.Open, open)
+	}
+	return report
+}

@@ -1,0 +1,155 @@
+package promotion
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+)
+
+const (
+	// maxConfig is the largest configuration of an image that is read for its labels, in bytes.
+	maxConfig = 1 << 20
+	// maxLabel bounds a label that is shown, in bytes.
+	maxLabel = 64
+	// firstBuild is before every real build. Reproducible builds have a fixed time, often that of a clock at zero.
+	firstBuild = 2001
+)
+
+// Labels and annotations of an image.
+const (
+	labelVersion  = "org.opencontainers.image.version"
+	labelRevision = "org.opencontainers.image.revision"
+	labelCreated  = "org.opencontainers.image.created"
+)
+
+// manifest is what is read of a manifest or an index.
+type manifest struct {
+	Config      struct{ Digest string }
+	Annotations map[string]string
+	Manifests   []struct {
+		Digest   string
+		Platform struct{ OS, Architecture string }
+	}
+}
+
+// imageConfig is what is read of an image's configuration.
+type imageConfig struct {
+	Created string
+	Config  struct{ Labels map[string]string }
+}
+
+// image describes an image for people. What can't be read stays empty.
+func (pl *Planner) image(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
+	v := &adminv1.ImageVersion{Digest: digest}
+	for range 2 { // an index, and one of its images
+		found, err := pl.Content.ReadManifest(ctx, repository, digest)
+		m := manifest{}
+		if err != nil || json.Unmarshal(found.Content, &m) != nil {
+			return v
+		}
+		describe(v, "", m.Annotations)
+		if len(m.Manifests) == 0 {
+			if c, ok := pl.imageConfig(ctx, repository, m.Config.Digest); ok {
+				describe(v, c.Created, c.Config.Labels)
+			}
+			return v
+		}
+		digest = m.anyPlatform()
+	}
+	return v
+}
+
+// anyPlatform returns the image of an index that is read for all of them, since they are built together.
+func (m manifest) anyPlatform() string {
+	best, at := -1, 0
+	for i, x := range m.Manifests {
+		rank := 1
+		switch {
+		case x.Platform.OS == "unknown": // an attestation
+			rank = 0
+		case x.Platform.OS == "linux" && x.Platform.Architecture == "amd64":
+			rank = 2
+		}
+		if rank > best {
+			best, at = rank, i
+		}
+	}
+	return m.Manifests[at].Digest
+}
+
+func (pl *Planner) imageConfig(ctx context.Context, repository, digest string) (c imageConfig, ok bool) {
+	if pl.Registry == nil || digest == "" {
+		return c, false
+	}
+	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, 0, -1)
+	if err != nil {
+		return c, false
+	}
+	defer blob.Close()
+	data, err := io.ReadAll(io.LimitReader(blob, maxConfig))
+	return c, err == nil && json.Unmarshal(data, &c) == nil
+}
+
+// describe adds what labels or annotations say. The labels of an image are more precise than those of its index.
+func describe(v *adminv1.ImageVersion, created string, labels map[string]string) {
+	short := func(s string) string {
+		s = strings.ToValidUTF8(wording.OneLine(s), "")
+		return strings.ToValidUTF8(s[:min(len(s), maxLabel)], "")
+	}
+	v.Version = cmp.Or(short(labels[labelVersion]), v.GetVersion())
+	v.Revision = cmp.Or(short(labels[labelRevision]), v.GetRevision())
+	for _, text := range []string{created, labels[labelCreated]} {
+		if at, err := time.Parse(time.RFC3339, text); err == nil && at.Year() >= firstBuild {
+			v.Created = timestamppb.New(at)
+			return
+		}
+	}
+}
+
+var numbered = regexp.MustCompile(`^v?(\d{1,9}(?:\.\d{1,9}){1,5})([-_][0-9A-Za-z.-]+)?(\+.*)?$`)
+
+// older reports whether an image is older than another one: by their versions if both have one with numbers, or else
+// by when they were built. A fix of an old version is older than a new version that was built before.
+func older(a, b *adminv1.ImageVersion) bool {
+	if a.GetDigest() == b.GetDigest() || a.GetDigest() == "" || b.GetDigest() == "" {
+		return false
+	}
+	x, y := numbered.FindStringSubmatch(a.GetVersion()), numbered.FindStringSubmatch(b.GetVersion())
+	if x != nil && y != nil {
+		if c := slices.Compare(numbers(x[1]), numbers(y[1])); c != 0 {
+			return c < 0
+		}
+		if (x[2] == "") != (y[2] == "") && (a.GetCreated() == nil || b.GetCreated() == nil) {
+			return x[2] != "" // 2.0.0-rc.1 comes before 2.0.0, but 2.0.0-hotfix1 after it: only the builds tell
+		}
+	}
+	return a.GetCreated() != nil && b.GetCreated() != nil && a.GetCreated().AsTime().Before(b.GetCreated().AsTime())
+}
+
+// builtLater reports whether an image was built after another one, as far as both say when.
+func builtLater(a, b *adminv1.ImageVersion) bool {
+	return a.GetCreated() != nil && b.GetCreated() != nil && a.GetCreated().AsTime().After(b.GetCreated().AsTime())
+}
+
+func numbers(version string) (out []int) {
+	for part := range strings.SplitSeq(version, ".") {
+		n, _ := strconv.Atoi(part) // digits only, and few enough
+		out = append(out, n)
+	}
+	for len(out) > 0 && out[len(out)-1] == 0 { // 2.4 is 2.4.0
+		out = out[:len(out)-1]
+	}
+	return out
+}

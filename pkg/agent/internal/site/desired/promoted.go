@@ -1,0 +1,147 @@
+package desired
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// This file finds the images that rollouts brought from one repository into another. Signatures that
+// are added to such an image later must follow it.
+
+// Promotion is an image that a rollout brought from one repository into another.
+type Promotion struct {
+	Rollout  string
+	Started  time.Time
+	Archived bool // the rollout is archived
+	From, To catalog.Ref
+	Target   *catalogv1.Descriptor
+}
+
+// PromotionKey identifies a promotion.
+type PromotionKey struct {
+	Rollout  string
+	From, To catalog.Ref
+}
+
+// Key returns what identifies the promotion.
+func (p Promotion) Key() PromotionKey { return PromotionKey{p.Rollout, p.From, p.To} }
+
+// Promotions finds promotions in the catalog. It finds none below headquarters, because only headquarters stores
+// rollouts. It unpacks each archived rollout once. The zero value is ready, and is safe for concurrent use.
+type Promotions struct {
+	mu       sync.Mutex
+	archived []*catalogv1.ArchivedRollout // as they were last read
+	read     map[string][]Promotion       // by rollout
+	of       map[string][]Promotion       // the archived ones, by both repositories
+	sources  map[image][]catalog.Ref      // of the archived ones
+}
+
+// image is an image in a repository.
+type image struct{ repository, digest string }
+
+// Sources returns the refs in other repositories from which an image was promoted into a repository.
+func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []catalog.Ref {
+	x.mu.Lock()
+	x.update(snap)
+	out := slices.Clone(x.sources[image{repo, digest}])
+	x.mu.Unlock()
+	for _, r := range snap.Rollouts() {
+		for _, p := range promotionsOf(r) {
+			if p.To.Repository == repo && p.Target.GetDigest() == digest && !slices.Contains(out, p.From) {
+				out = append(out, p.From)
+			}
+		}
+	}
+	return out
+}
+
+// Of returns the promotions from or into some repositories, oldest first. It leaves out images that no group
+// has in the destination any more.
+func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.update(snap)
+	for repo := range repos {
+		for _, p := range x.of[repo] {
+			if repo == p.To.Repository || !repos[p.To.Repository] { // each once
+				out = append(out, p)
+			}
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Promotion) int {
+		return cmp.Or(a.Started.Compare(b.Started), strings.Compare(a.Rollout, b.Rollout))
+	})
+	for _, r := range snap.Rollouts() {
+		for _, p := range promotionsOf(r) {
+			if repos[p.From.Repository] || repos[p.To.Repository] {
+				out = append(out, p)
+			}
+		}
+	}
+	shown := map[string]map[string]bool{}
+	return slices.DeleteFunc(out, func(p Promotion) bool {
+		if shown[p.To.Repository] == nil {
+			shown[p.To.Repository] = imagesOf(snap, p.To.Repository)
+		}
+		return !shown[p.To.Repository][p.Target.GetDigest()]
+	})
+}
+
+// update reads the rollouts that were archived since the last time.
+func (x *Promotions) update(snap *catalog.Snapshot) {
+	list := snap.Archived()
+	if len(list) == len(x.archived) && (len(list) == 0 || &list[0] == &x.archived[0]) { // the catalog never changes a list
+		return
+	}
+	read := make(map[string][]Promotion, len(list))
+	x.archived, x.of, x.sources = list, map[string][]Promotion{}, map[image][]catalog.Ref{}
+	for _, a := range list {
+		found, ok := x.read[a.GetId()]
+		if !ok {
+			r, err := catalog.Outline(a)
+			if err != nil {
+				r = nil // fanoutctl rollout list --all reports it
+			}
+			found = promotionsOf(r)
+		}
+		read[a.GetId()] = found
+		for _, p := range found {
+			p.Archived = true
+			x.of[p.From.Repository] = append(x.of[p.From.Repository], p)
+			x.of[p.To.Repository] = append(x.of[p.To.Repository], p)
+			if to := (image{p.To.Repository, p.Target.GetDigest()}); !slices.Contains(x.sources[to], p.From) {
+				x.sources[to] = append(x.sources[to], p.From)
+			}
+		}
+	}
+	x.read = read
+}
+
+func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
+	for _, it := range r.GetItems() {
+		if it.GetSourceRepository() != "" && it.GetSourceRepository() != it.GetRepository() {
+			out = append(out, Promotion{Rollout: r.GetId(), Started: r.GetStarted().AsTime(), Target: it.GetTarget(),
+				From: catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()},
+				To:   catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}})
+		}
+	}
+	return out
+}
+
+// imagesOf returns the digests that some group should show in a repository, or gets with a running rollout.
+func imagesOf(snap *catalog.Snapshot, repo string) map[string]bool {
+	out := map[string]bool{}
+	for rec := range snap.Repository(repo) {
+		for _, t := range catalog.Content(rec) {
+			out[t.Descriptor.GetDigest()] = true
+		}
+	}
+	return out
+}

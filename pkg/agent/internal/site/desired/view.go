@@ -1,0 +1,198 @@
+// Package desired answers what a site's registry should show, according to the catalog and the site's
+// configuration. It reads snapshots of the catalog and does no I/O. It owns only caches, and the count of
+// writes that a takeover allows.
+package desired
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// View is the catalog as one site sees it. It is safe for concurrent use.
+type View struct {
+	// Catalog returns the current catalog of the site's group.
+	Catalog func() *catalog.Snapshot
+	// Platforms are those of an index that this site subscribes to.
+	Platforms registry.PlatformSelector
+	// Few is how many records, tags or holds are checked in one go, such as after a start.
+	Few int
+
+	config     *config.Config
+	shadow     shadow
+	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
+	currents   byRepository[Current]
+	naming     byRepository[map[string][]*catalogv1.Record]
+	containing byRepository[map[string][]string]
+	judgment   judgment
+
+	mu     sync.Mutex
+	keptOf *catalog.Snapshot
+	kept   *catalog.Newest // the tags that the group keeps in keptOf
+
+	keptBelowOf *catalog.Snapshot
+	keptBelow   map[string]*catalog.Newest // the same for the groups below
+
+	expiryOf *catalog.Snapshot
+	expiry   *catalog.Expiry // for expiryOf
+}
+
+// New returns the view of the site with a configuration.
+func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
+	platforms, err := registry.ParsePlatforms(cfg.Subscribe.Platforms)
+	if err != nil {
+		return nil, fmt.Errorf("subscribe.platforms: %w", err)
+	}
+	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg}, nil
+}
+
+// At returns a view of one snapshot, for questions about a group and those below it.
+func At(snap *catalog.Snapshot, group string) *View {
+	return &View{Catalog: func() *catalog.Snapshot { return snap }, config: &config.Config{Group: group}}
+}
+
+// BeforeRecent returns the revision after which records are checked after a start, however many there are.
+func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
+	head := snap.Position().GetRevision()
+	return head - min(head, uint64(v.Few)) //nolint:gosec // it is not negative
+}
+
+// Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they
+// show only some.
+func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
+
+// KeepsIn is Keeps for a given snapshot.
+func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	if snap.Keep() == 0 && snap.KeepRule() == nil {
+		return true
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptOf != snap {
+		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
+	}
+	return v.kept.Has(ref)
+}
+
+// SubscribedAt reports whether a group subscribes to a repository, and may read it, as far as this site knows.
+func (v *View) SubscribedAt(group, repository string) bool {
+	if group == v.config.Group {
+		return true
+	}
+	g, ok := v.Catalog().Group(group)
+	return !ok || catalog.MatchScope(g.GetDemand(), repository)
+}
+
+// KeptAt is Keeps for any group, as far as this site knows.
+func (v *View) KeptAt(group string, ref catalog.Ref) bool {
+	snap := v.Catalog()
+	if group == v.config.Group {
+		return v.KeepsIn(snap, ref)
+	}
+	g, ok := snap.Group(group)
+	if !ok || g.GetKeep() == 0 && g.GetKeepRule() == nil {
+		return true
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptBelowOf != snap {
+		v.keptBelowOf, v.keptBelow = snap, map[string]*catalog.Newest{}
+	}
+	if v.keptBelow[group] == nil {
+		v.keptBelow[group] = snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule())
+	}
+	return v.keptBelow[group].Has(ref)
+}
+
+// KeptSince reports whether a group that keeps a record now has certainly kept it at an earlier revision, too. A site
+// that has come only so far does not report a tag that it leaves out. Each tag that has moved or gone since may have
+// taken a place before it.
+func (v *View) KeptSince(group string, raw *catalogv1.Record, revision uint64) bool {
+	snap := v.Catalog()
+	keep, rule := v.keepOf(snap, group)
+	if keep == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(raw) || catalog.IsPin(raw) {
+		return true
+	}
+	image, changed := cmp.Or(catalog.SignedDigest(raw.GetTag()), catalog.ShownBy(raw, group)), 0
+	selects := tagfilter.For(rule.GetTags(), raw.GetRepository())
+	var shown []*catalogv1.Record
+	for rec := range snap.Repository(raw.GetRepository()) {
+		gone := catalog.Tombstone(rec) || catalog.Expired(rec)
+		switch {
+		case !catalog.IsRelease(rec.GetTag()) || selects != nil && !selects(rec.GetTag()):
+		case rec.GetRevision() > revision && (gone || len(rec.GetHistory())+len(rec.GetReleases()) > 0):
+			changed++
+		case !gone && catalog.ShownBy(rec, group) != "":
+			shown = append(shown, rec)
+		}
+	}
+	slices.SortFunc(shown, catalog.CompareAge)
+	newer := map[string]bool{}
+	for _, rec := range shown {
+		if rule != nil && catalog.ShownBy(rec, group) != image { // without a rule, tags count instead of images
+			newer[catalog.ShownBy(rec, group)] = true
+		} else if rule != nil && rec.GetRevision() <= revision {
+			return len(newer)+changed < int(keep)
+		}
+	}
+	return changed == 0
+}
+
+// keepOf returns subscribe.keep of a group and its rule, as far as this site knows.
+func (v *View) keepOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
+	if group == v.config.Group {
+		return snap.Keep(), snap.KeepRule()
+	}
+	g, _ := snap.Group(group)
+	return g.GetKeep(), g.GetKeepRule()
+}
+
+// SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
+func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
+	_, rule := v.keepOf(v.Catalog(), group)
+	selects := tagfilter.For(rule.GetTags(), ref.Repository)
+	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
+}
+
+// Publishes reports whether a push to a ref is published automatically, by the current settings.
+func (v *View) Publishes(ref catalog.Ref) bool {
+	return Publishable(v.Catalog().Settings().GetPublish(), ref)
+}
+
+// IsComplete reports whether the group has received a catalog, and all of it.
+func IsComplete(snap *catalog.Snapshot) bool {
+	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
+}
+
+// MayHoldPrivately reports whether this site may use registry.HeldRepository. Older members would not find content there.
+func (v *View) MayHoldPrivately() bool {
+	return v.Catalog().Level() >= catalog.LifecycleLevel && !v.Shadows(registry.HeldRepository)
+}
+
+// StagesPrivately reports whether content must stay out of its repository until a tag moves to it.
+func (v *View) StagesPrivately() bool { return v.config.Holds.Staged == "private" }
+
+// OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
+func OwnRepository(repo string) bool {
+	return repo == registry.MarkerRepository || repo == registry.ScratchRepository || repo == registry.HeldRepository
+}
+
+// Publishable reports whether a push to a ref is published automatically.
+func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
+	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || OwnRepository(ref.Repository) {
+		return false
+	}
+	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {
+		return false
+	}
+	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
+}

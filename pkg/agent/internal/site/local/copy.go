@@ -1,0 +1,125 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// imageParts is everything under an image and its referrers.
+type imageParts struct {
+	manifests      []string // children before parents, and subjects before referrers
+	blobs, foreign []*registry.Descriptor
+}
+
+// reader reads manifests from the cache, or else from a repository.
+func (r *Registry) reader(repo string) registry.GetFunc {
+	return func(ctx context.Context, digest string) (registry.Manifest, error) {
+		if m, err := r.Store.Manifest(digest); err == nil {
+			return registry.Manifest(m), nil
+		}
+		return r.Manifest(ctx, repo, digest)
+	}
+}
+
+// partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
+func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
+	seen := map[string]bool{}
+	unseen := func(digest string) bool {
+		was := seen[digest]
+		seen[digest] = true
+		return !was
+	}
+	for roots := []string{digest}; len(roots) > 0 && len(parts.manifests) < registry.MaxClosureManifests; roots = roots[1:] {
+		c, err := r.Platforms.Survey(ctx, r.reader(repo), &registry.Descriptor{Digest: roots[0]})
+		if err != nil && (roots[0] == digest || isTemporary(err)) {
+			return parts, err
+		}
+		parts.blobs = append(parts.blobs, slices.DeleteFunc(c.Blobs, func(b *registry.Descriptor) bool { return !unseen(b.GetDigest()) })...)
+		parts.foreign = append(parts.foreign, c.Foreign...)
+		for _, m := range c.Manifests {
+			if !unseen(m.Digest) {
+				continue
+			}
+			parts.manifests = append(parts.manifests, m.Digest)
+			referrers, err := r.Referrers(ctx, repo, m.Digest)
+			if isTemporary(err) {
+				return parts, err
+			}
+			for _, d := range referrers {
+				roots = append(roots, d.GetDigest())
+			}
+		}
+	}
+	return parts, nil
+}
+
+// copyImage makes a repository have an image of another one with its referrers, without a tag. No blob is transferred.
+func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imageParts, error) {
+	parts, err := r.partsOf(ctx, from, digest)
+	if err != nil {
+		return parts, err
+	}
+	for _, f := range parts.foreign {
+		if _, err := r.CheckBlob(ctx, from, f.GetDigest(), f.GetSize()); err == nil {
+			parts.blobs = append(parts.blobs, f)
+		} else if unlessMissing(err) != nil {
+			return parts, err
+		}
+	}
+	err = wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error { return r.mount(ctx, from, to, parts.blobs[i]) })
+	if err != nil {
+		return parts, err
+	}
+	for _, d := range parts.manifests {
+		m, err := r.reader(from)(ctx, d)
+		if err == nil {
+			err = r.PutManifest(ctx, to, d, m)
+		}
+		if err != nil {
+			return parts, err
+		}
+	}
+	return parts, nil
+}
+
+// mount mounts a blob, and returns ErrNoMount if the registry wants its bytes instead.
+func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descriptor) error {
+	_, err := r.PushBlob(ctx, to, b.GetDigest(), withoutBytes(b.GetSize()), r.Store.Name(from))
+	if errors.Is(err, ErrNoMount) {
+		// A mount that is refused for lack of rights looks the same. An upload gets the reason.
+		if _, refusal := r.PushBlob(ctx, to, registry.DigestOf([]byte(EmptyLayer)), InMemory(EmptyLayer)); refusal != nil {
+			return refusal
+		}
+		return ErrNoMount
+	}
+	return err
+}
+
+// withoutBytes is a blob of a size that can only be mounted.
+type withoutBytes int64
+
+func (b withoutBytes) Size() int64                              { return int64(b) }
+func (withoutBytes) Wait(context.Context, int64) (int64, error) { return 0, ErrNoMount }
+func (withoutBytes) ReadAt([]byte, int64) (int, error)          { return 0, ErrNoMount }
+
+// verifyParts asks a repository for all parts of an image.
+func (r *Registry) verifyParts(ctx context.Context, repo string, parts imageParts) error {
+	for _, digest := range parts.manifests {
+		if _, err := r.Resolve(ctx, repo, digest); err != nil {
+			return err
+		}
+	}
+	return wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error {
+		b := parts.blobs[i]
+		size, err := r.StatBlob(ctx, repo, b.GetDigest())
+		if err == nil && size != b.GetSize() {
+			err = fmt.Errorf("blob %s has %d bytes in %s, not %d", b.GetDigest(), size, repo, b.GetSize())
+		}
+		return err
+	})
+}

@@ -1,0 +1,89 @@
+// Package local is this site's registry as the agent uses it: what its tags show, the holds in it, whether it
+// answers, and the disks that it is on.
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Registry is the registry of this site. A witness has none. It is safe for concurrent use.
+type Registry struct {
+	*registry.Client
+	Embedded     *registry.Embedded // nil unless the registry is embedded
+	Headquarters bool
+	Store        naming.Store
+	// Stored returns what this site did last with a ref.
+	Stored func(catalog.Ref) (refs.Stored, error)
+	// Tenant returns the repository that has the name of the given one in the registry now.
+	Tenant func(repo string) string
+	// WantsPrivate reports whether the hold of an image should be private, if the registry allows it; nil: never.
+	WantsPrivate func(repo, digest string) (bool, error)
+	// NeedsPrivate reports whether an image must not get into its repository instead; nil: never.
+	NeedsPrivate func(repo, digest string) (bool, error)
+	Platforms    registry.PlatformSelector // those that this site subscribes to
+	Logger       *slog.Logger
+
+	// TagTime is how long the registry takes for one tag.
+	TagTime Average
+
+	subjects longSubjects
+	private  privateHolds
+	odd      oddBlobs
+}
+
+// Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.
+//
+// If a rule forbids to pull it and the registry does not tell the digest, sites below headquarters assume that it is what
+// they delivered last, so that a new version replaces it. At headquarters it may be a push that was never read, which
+// must not be replaced.
+func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
+	digest, _, err := r.Look(ctx, ref)
+	return digest, err
+}
+
+// Look is Observe that also returns the refusal if a rule forbids to pull the tag, and that counts: see RulesCount.
+func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
+	d, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
+	switch {
+	case err != nil:
+		return "", nil, unlessMissing(err)
+	case d == nil && r.Headquarters:
+		return "", nil, refusal
+	case !r.RulesCount(ref):
+		refusal = nil
+	}
+	if d != nil {
+		return d.GetDigest(), refusal, nil
+	}
+	st, err := r.Stored(ref)
+	return st.Base, refusal, err
+}
+
+// IsListed reports whether the registry lists a tag, even if its manifest is missing.
+func (r *Registry) IsListed(ctx context.Context, ref catalog.Ref) (bool, error) {
+	for tag, err := range r.Tags(ctx, ref.Repository) {
+		if errors.Is(err, registry.ErrNotFound) {
+			return false, nil
+		}
+		if err != nil {
+			return false, fmt.Errorf("checking whether %s was deleted: %w", ref, err)
+		}
+		if tag == ref.Tag {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// IsClosed reports whether an error means that a repository can have no content in the registry: it is in a
+// proxy-cache project of Harbor, or another repository has its name there. A tag under that name is not a push,
+// and there is nothing to delete.
+func IsClosed(err error) bool { return errors.Is(err, registry.ErrProxyCache) || naming.NameTaken(err) }

@@ -1,0 +1,78 @@
+package local
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// longSubjects has the repositories in which a manifest names its subject by SHA-512. Only there the agent
+// asks for referrers by those digests too, since each needs another request. They are also in the store.
+type longSubjects struct {
+	mu    sync.Mutex
+	repos map[string]bool // nil: not read yet
+}
+
+// longSubjectKeys is the prefix of the keys in the store for repositories with long subjects.
+const longSubjectKeys = "long-subjects/"
+
+// NoteSubject notes the digest by which a manifest in a repository names its subject.
+func (r *Registry) NoteSubject(repo, subject string) {
+	if !digests.Long(subject) || r.hasLongSubjects(repo) {
+		return
+	}
+	r.subjects.mu.Lock()
+	defer r.subjects.mu.Unlock()
+	if r.subjects.repos != nil {
+		r.subjects.repos[repo] = true
+	}
+	if err := r.Store.PutValue(longSubjectKeys+repo, []byte{1}); err != nil {
+		r.Logger.Warn("a repository with SHA-512 subjects was not stored", "repository", repo, "error", err)
+	}
+}
+
+// hasLongSubjects reports whether a manifest in a repository names its subject by SHA-512.
+func (r *Registry) hasLongSubjects(repo string) bool {
+	r.subjects.mu.Lock()
+	defer r.subjects.mu.Unlock()
+	if r.subjects.repos == nil {
+		known, err := r.Store.Values(longSubjectKeys)
+		if err != nil {
+			r.Logger.Warn("the repositories with SHA-512 subjects were not read", "error", err)
+			return false // the next call tries again
+		}
+		r.subjects.repos = map[string]bool{}
+		for k := range known {
+			r.subjects.repos[strings.TrimPrefix(k, longSubjectKeys)] = true
+		}
+	}
+	return r.subjects.repos[repo]
+}
+
+// SubjectNames returns the digests by which referrers may name the given manifests. Their content must be in
+// the store.
+func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
+	long := r.hasLongSubjects(repo)
+	var names []string
+	for _, m := range manifests {
+		names = append(names, m.Digest)
+		if !long {
+			continue
+		}
+		kept, err := r.Store.Manifest(m.Digest)
+		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
+			continue // of a platform that this site does not subscribe to
+		}
+		if err != nil {
+			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)
+		}
+		digest, _ := digests.LongNames(kept.Content)
+		names = append(names, digest)
+	}
+	return names, nil
+}

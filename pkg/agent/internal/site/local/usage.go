@@ -1,0 +1,62 @@
+package local
+
+import (
+	"context"
+	"maps"
+	"strings"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// blobsOf returns the sizes of an image's blobs. It is empty unless the manifests are in the cache.
+func (r *Registry) blobsOf(digest string) map[string]int64 {
+	c, _ := r.Platforms.Survey(context.Background(), func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := r.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	}, &registry.Descriptor{Digest: digest})
+	sizes := map[string]int64{}
+	for _, b := range c.Blobs {
+		sizes[b.GetDigest()] = b.GetSize()
+	}
+	return sizes
+}
+
+// HeldBytes returns how many bytes of a project are there only because of holds in its repositories.
+func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (n int64) {
+	holds, _ := r.HoldsInRepositories()
+	held, repos := map[string]int64{}, map[string]bool{}
+	for key := range holds {
+		if repo, digest, _ := strings.Cut(key, "@"); naming.ProjectOf(r.Store.Name(repo)) == project {
+			repos[repo] = true
+			maps.Copy(held, r.blobsOf(digest))
+		}
+	}
+	for repo := range repos {
+		for rec := range snap.Repository(repo) {
+			if st, _ := r.Stored(catalog.RefOf(rec)); st.Base != "" {
+				for blob := range r.blobsOf(st.Base) {
+					delete(held, blob)
+				}
+			}
+		}
+	}
+	for _, size := range held {
+		n += size
+	}
+	return n
+}
+
+// BytesToMount returns how many bytes a repository gets from the private hold of an image, when a tag moves to it.
+func (r *Registry) BytesToMount(repo, digest string) (n int64) {
+	if digest == "" || r.PlaceOf(repo, digest) == repo {
+		return 0
+	}
+	for blob, size := range r.blobsOf(digest) {
+		if has, _ := r.Store.HasBlob(repo, blob); !has {
+			n += size
+		}
+	}
+	return n
+}

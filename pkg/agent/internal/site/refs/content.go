@@ -1,0 +1,111 @@
+package refs
+
+import (
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// What is known of the content under a ref, beyond what its tag shows.
+
+// SetAhead notes that all content of a revision with releases is here, whatever the tag shows. Revision 0 notes
+// that some may be missing.
+func (t *Table) SetAhead(ref catalog.Ref, revision uint64) {
+	t.edit(ref, func(e *entry) { e.ahead = revision })
+}
+
+// ForgetAhead notes that the registry may have lost any content.
+func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.ahead = 0 }) }
+
+// HasAhead reports whether all content of a record is here. Without releases or a pin, or after it has expired, there is
+// nothing to bring ahead of the tag.
+func (t *Table) HasAhead(raw *catalogv1.Record) bool {
+	return !desired.HoldsContent(raw) || catalog.Optional(raw) || t.get(catalog.RefOf(raw)).ahead == raw.GetRevision()
+}
+
+// repairKeys is the prefix of the store's keys for refs that need a repair. Without them, damage might not be
+// found again for days after a restart.
+const repairKeys = "amend/"
+
+// RequestRepair stores that the registry has lost content under a ref, and queues it. The ref is delivered again
+// even if its tag is correct.
+func (t *Table) RequestRepair(ref catalog.Ref) error {
+	t.repairMu.Lock()
+	defer t.repairMu.Unlock()
+	if err := t.deps.Store.PutValue(repairKeys+ref.String(), []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
+		return err
+	}
+	t.openRepair(ref)
+	return nil
+}
+
+func (t *Table) openRepair(ref catalog.Ref) {
+	t.edit(ref, func(e *entry) {
+		t.repairs++
+		e.repair = t.repairs
+	})
+	t.deps.Queue.Add(queue.KeyOf(ref))
+}
+
+func (t *Table) loadRepairs() error {
+	open, err := t.deps.Store.Values(repairKeys)
+	for id := range open {
+		if ref := parseRef(id); ref.Tag != "" {
+			t.openRepair(ref)
+		}
+	}
+	return err
+}
+
+// Repair returns the number of a ref's open repair, or 0. Each request gets a new number.
+func (t *Table) Repair(ref catalog.Ref) uint64 { return t.get(ref).repair }
+
+// Repaired closes the repair with a number. A loss that was found since stays open.
+func (t *Table) Repaired(ref catalog.Ref, number uint64) error {
+	t.repairMu.Lock()
+	defer t.repairMu.Unlock()
+	if number == 0 || t.Repair(ref) != number {
+		return nil
+	}
+	t.edit(ref, func(e *entry) { e.repair = 0 })
+	return t.deps.Store.PutValue(repairKeys+ref.String(), nil)
+}
+
+// LayersRetry is the time after which the sources of an image are asked again for its foreign layers, if one
+// of them runs a version that does not carry them.
+const LayersRetry = 10 * time.Minute
+
+// lackingLayers describes an image that is shown without its foreign layers.
+type lackingLayers struct {
+	digest string
+	why    *transfer.OlderVersionError
+	since  time.Time
+}
+
+func (l *lackingLayers) difference() Difference {
+	return Difference{State: Accepted, Shows: l.digest, Reason: "shown without its foreign layers: " + l.why.Error(),
+		Cause: causes.New(causes.CauseOlder, "it is shown without its foreign layers, since "+l.why.Error(),
+			"upgrade the agent of "+l.why.Site)}
+}
+
+// SetLacking notes why a ref shows a digest without foreign layers. why is nil if it has them all.
+func (t *Table) SetLacking(ref catalog.Ref, digest string, why *transfer.OlderVersionError) {
+	t.edit(ref, func(e *entry) {
+		if e.lacking = nil; why != nil {
+			e.lacking = &lackingLayers{digest, why, time.Now()}
+		}
+	})
+}
+
+// IsIncomplete reports whether a ref, whose tag shows a digest, must be delivered again: it needs a repair, or
+// it is time to ask for its foreign layers again.
+func (t *Table) IsIncomplete(ref catalog.Ref, shows string) bool {
+	e := t.get(ref)
+	return e.repair > 0 || e.lacking != nil && e.lacking.digest == shows && time.Since(e.lacking.since) >= LayersRetry
+}

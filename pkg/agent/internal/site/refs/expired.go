@@ -1,0 +1,59 @@
+package refs
+
+import (
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// Shows reports whether the tag may exist, as far as this site has stored.
+func (st Stored) Shows() bool { return st.Base != "" || st.Intent != "" || st.Existing }
+
+// Lost stores that the registry was without the tag of an expired record after a time. If the record becomes live
+// again, the tag is delivered like a new one.
+func (t *Table) Lost(rec *catalogv1.Record, since time.Time) error {
+	ref, snap := catalog.RefOf(rec), t.deps.Desired.Catalog()
+	st := store.RefState{BaseRevision: revisionIn(snap, rec), Epoch: snap.Position().GetEpoch(), At: since}
+	if err := t.put(ref, st); err != nil {
+		return err
+	}
+	t.Written.Set()
+	t.Dismiss(ref, rec.GetRevision())
+	return nil
+}
+
+// HasAsNew reports whether a tag of this site has the image of a record, or a newer release of its repository.
+func (t *Table) HasAsNew(rec *catalogv1.Record) bool {
+	for other := range t.deps.Desired.Catalog().Releases(rec.GetRepository()) {
+		if catalog.CompareAge(other, rec) < 0 || desired.HasContent(other, catalog.TagDigest(rec)) {
+			if st, _ := t.Stored(catalog.RefOf(other)); st.Shows() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// ForgetPruned removes the stored states of tags that are gone, and whose tombstones were pruned.
+func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
+	pruned := func(st store.RefState) bool {
+		return !Stored{RefState: st}.Shows() && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
+	}
+	var ids []string
+	err := t.Each(func(ref catalog.Ref, st Stored) bool {
+		if _, ok := snap.Get(ref); !ok && pruned(st.RefState) {
+			ids = append(ids, ref.String())
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, _ bool) (store.RefState, bool) {
+		return store.RefState{}, pruned(st)
+	})
+}

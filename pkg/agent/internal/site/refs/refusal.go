@@ -1,0 +1,114 @@
+package refs
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// unservedKeys is the prefix of the store's keys for unserved refs. Without them, a restart would report those as
+// delivered until a sweep asks for them.
+const unservedKeys = "unserved/"
+
+// unserved notes that a tag shows its record, but that the registry was not seen to serve the image. Until the note
+// goes, Done leaves the ref pending.
+type unserved struct {
+	digest   string
+	revision uint64
+	refusal  error // nil: no worker has asked yet
+}
+
+// SetUnserved notes that the registry does not serve the digest that a tag shows by a revision. Without a refusal, it
+// queues the ref, so that a worker finds out why.
+func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, refusal error) error {
+	if was := t.get(ref).unserved; was == nil || was.digest != digest || was.revision != revision {
+		if err := t.deps.Store.PutValue(unservedKeys+ref.String(), fmt.Appendf(nil, "%d %s", revision, digest)); err != nil {
+			return err
+		}
+	}
+	if t.noteUnserved(ref, &unserved{digest, revision, refusal}); refusal == nil {
+		t.deps.Queue.Add(queue.KeyOf(ref))
+	}
+	return nil
+}
+
+func (t *Table) noteUnserved(ref catalog.Ref, u *unserved) {
+	t.edit(ref, func(e *entry) {
+		if e.unserved, e.aside = u, true; e.pending == nil {
+			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) { p.Revision, p.Digest = u.revision, u.digest })
+		}
+	})
+}
+
+// ClearUnserved notes that the registry serves what a tag shows, or that this no longer matters.
+func (t *Table) ClearUnserved(ref catalog.Ref) error {
+	if t.Unserved(ref) == "" {
+		return nil
+	}
+	t.edit(ref, func(e *entry) { e.unserved = nil })
+	return t.deps.Store.PutValue(unservedKeys+ref.String(), nil)
+}
+
+// Unserved returns the digest that a tag shows if the registry was not seen to serve it, or "".
+func (t *Table) Unserved(ref catalog.Ref) string {
+	if u := t.get(ref).unserved; u != nil {
+		return u.digest
+	}
+	return ""
+}
+
+// Refusal returns why the registry does not serve the current record of a ref, or nil.
+func (t *Table) Refusal(ref catalog.Ref) error {
+	if u := t.get(ref).unserved; u != nil {
+		if _, rec := t.deps.Desired.Record(ref); rec.GetRevision() == u.revision {
+			return u.refusal
+		}
+	}
+	return nil
+}
+
+func (t *Table) loadUnserved() error {
+	stored, err := t.deps.Store.Values(unservedKeys)
+	wait := queue.RefusalPause
+	for id, value := range stored {
+		u := new(unserved)
+		if _, err := fmt.Sscan(string(value), &u.revision, &u.digest); err == nil {
+			t.noteUnserved(parseRef(id), u)
+			t.deps.Queue.Later(queue.KeyOf(parseRef(id)), wait)
+			wait += queue.RefusalPause
+		}
+	}
+	return err
+}
+
+// Refuse is Fail for a pull that a rule of the registry refuses. With waits, the ref has not failed. Neither has one that
+// waits for a wave, since that rollout may bring the image that replaces the refused one.
+func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
+	defer t.stepAside(ref)
+	raw, rec := t.deps.Desired.Record(ref)
+	forWave := desired.HeldReason(raw, rec) != "" && causes.Held(raw).GetCause() == causes.CauseWave
+	state := Failed
+	switch {
+	case forWave && t.HasAhead(raw):
+		state = Held
+	case forWave || waits:
+		state = Waiting
+	}
+	st, err := t.Stored(ref)
+	t.amend(ref, func(p *treev1.PendingRef) {
+		if err == nil {
+			p.Digest = st.Base
+		}
+		p.State, p.Reason, p.Trouble, p.Refused = state, f.Cause.GetSummary(), f.Cause, state == Failed
+		if p.BytesLeft, p.Attempts, p.NextAttempt, p.Ahead = 0, 0, nil, false; state == Failed {
+			p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
+		}
+	})
+}

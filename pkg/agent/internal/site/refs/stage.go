@@ -1,0 +1,168 @@
+package refs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Stage is the place of an image in its life at this site: see DESIGN.md. If several records name an image, the
+// highest of their stages counts.
+type Stage int
+
+// The stages.
+const (
+	// Unwanted: no record needs the image here.
+	Unwanted Stage = iota
+	// Undoable: it is held, so that its deletion can be undone.
+	Undoable
+	// Purged: it must be removed for good.
+	Purged
+	// Expired: headquarters has deleted its tags. It stays while the registry has it.
+	Expired
+	// Wanted: a tag must show it.
+	Wanted
+	// Disputed: it is held, since it lost a conflict that is not resolved.
+	Disputed
+	// Staged: it is held, since a wave, a rollback or the end of a freeze may move a tag to it.
+	Staged
+	// Signing: it is held, since it is a signature of a held image.
+	Signing
+	// Pinned: a pin's tag must show it, and it is held for a repair.
+	Pinned
+)
+
+// NeedsHold reports whether an image must be held.
+func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
+
+// Stage returns the stage of an image in a repository.
+func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
+	return t.stage(snap, repo, digest, maxSigned)
+}
+
+// maxSigned bounds a chain of signatures of signatures. Their tags can form a cycle.
+const maxSigned = 3
+
+func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
+	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
+		return Purged, nil
+	}
+	highest := Unwanted
+	for _, raw := range t.deps.Desired.Naming(snap, repo, digest) {
+		stage, err := t.stageIn(snap, raw, digest)
+		if err != nil {
+			return Unwanted, err
+		}
+		if highest = max(highest, stage); catalog.TagDigest(raw) == digest && depth > 0 {
+			if held, err := t.heldImagesOf(snap, raw, depth-1); err != nil {
+				return Unwanted, err
+			} else if len(held) > 0 {
+				highest = max(highest, Signing)
+			}
+		}
+	}
+	return highest, nil
+}
+
+// HeldImagesOf returns the images that need a hold, and that a record signs. It may sign a part of them.
+func (t *Table) HeldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record) ([]string, error) {
+	return t.heldImagesOf(snap, raw, maxSigned-1)
+}
+
+func (t *Table) heldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record, depth int) (held []string, _ error) {
+	repo, signed := raw.GetRepository(), catalog.SignedDigest(raw.GetTag())
+	if signed == "" {
+		return nil, nil
+	}
+	for _, image := range append([]string{signed}, t.deps.Desired.Containing(snap, repo, signed, t.Children)...) {
+		stage, err := t.stage(snap, repo, image, depth)
+		if err != nil {
+			return nil, err
+		}
+		if stage.NeedsHold() {
+			held = append(held, image)
+		}
+	}
+	return held, nil
+}
+
+// Children returns the manifests that an index lists, if it is in the cache.
+func (t *Table) Children(index string) (digests []string) {
+	m, _ := t.deps.Store.PeekManifest(index)
+	parsed, _ := registry.ParseManifest(registry.Manifest(m))
+	for _, c := range parsed.Children {
+		digests = append(digests, c.GetDigest())
+	}
+	return digests
+}
+
+// stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
+// moves, so nothing is staged there.
+func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest string) (Stage, error) {
+	view, ref := t.deps.Desired, catalog.RefOf(raw)
+	current := desired.HasContent(raw, digest)
+	freeze, _ := view.Frozen(raw)
+	frozen := freeze != nil && slices.Contains(raw.GetHistory(), digest)
+	kept := (current || frozen) && view.KeepsIn(snap, ref)
+	if kept && !catalog.Expired(raw) && view.MovesTags(ref.Repository) {
+		if catalog.IsPin(raw) && !view.Project(raw).GetDeleted() {
+			return Pinned, nil
+		}
+		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(raw) {
+			return Staged, nil
+		}
+		st, err := t.Stored(ref)
+		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest {
+			return Staged, err
+		}
+	}
+	for c := range snap.Conflicts(ref) {
+		if c.GetTarget().GetDigest() == digest && c.GetSite() == t.deps.Site {
+			return Disputed, nil
+		}
+	}
+	switch {
+	case kept && catalog.Expired(raw):
+		return Expired, nil
+	case kept:
+		return Wanted, nil
+	case catalog.Purges(raw, digest):
+		return Purged, nil
+	case catalog.Optional(raw): // no site has the image, so there is nothing to undo
+	case catalog.Tombstone(raw) && raw.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(raw)):
+		return Undoable, nil
+	}
+	return Unwanted, nil
+}
+
+// HoldsPrivately reports whether the hold of an image belongs into fanout's own repository.
+func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
+	view := t.deps.Desired
+	if may := view.MayHoldPrivately(); !may || view.StagesPrivately() {
+		return may, nil
+	}
+	stage, err := t.Stage(view.Catalog(), repo, digest)
+	return stage != Staged, err
+}
+
+// MustStayPrivate reports whether an image must stay out of its repository for now, whatever becomes of fanout's own: it
+// is staged privately, and has not been released to this group, or waits for the end of a freeze.
+func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
+	view := t.deps.Desired
+	if !view.StagesPrivately() || !view.MayHoldPrivately() {
+		return false, nil
+	}
+	snap := view.Catalog()
+	for _, raw := range view.Naming(snap, repo, digest) {
+		st, err := t.Stored(catalog.RefOf(raw))
+		if freeze, _ := view.Frozen(raw); err != nil || st.Base == digest || freeze == nil && view.Released(raw, digest) {
+			return false, err
+		}
+	}
+	stage, err := t.Stage(snap, repo, digest)
+	return stage == Staged || stage == Pinned, err
+}

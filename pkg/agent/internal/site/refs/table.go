@@ -1,0 +1,207 @@
+// Package refs is the only owner of what a site knows about each ref. Other parts read it, and change it through
+// the transitions of a Table. pkg/agent/DESIGN.md shows the states.
+//
+// An entry has a stored part and a part in memory. The stored part says what this site did last with the tag
+// (stored.go, old.go). The part in memory says what is still to do (progress.go, unpublished.go), and has notes
+// that save work or time. After a restart it is built again from the catalog, the registry and the stored part.
+// Only a repair (content.go) and a refusal (refusal.go) are in both.
+//
+// The package makes no request to the registry or to another site.
+package refs
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"github.com/tidwall/btree"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// Store keeps the stored part of the entries. It is a *store.Store.
+type Store interface {
+	RefState(ref string) (store.RefState, bool, error)
+	PutRefState(ref string, st store.RefState) error
+	DeleteRefState(ref string) error
+	UpdateRefStates(refs []string, change func(string, store.RefState, bool) (store.RefState, bool)) error
+	RefStates(yield func(ref string, st store.RefState) bool) error
+	RefStatesOf(repo string, yield func(tag string, st store.RefState) bool) error
+	LastReceipt() (time.Time, error)
+	PeekManifest(digest string) (store.Manifest, error)
+	Values(prefix string) (map[string][]byte, error)
+	PutValue(key string, value []byte) error
+}
+
+// Queue takes the refs that a transition leaves with work to do.
+type Queue interface {
+	Add(queue.Key)
+	Later(queue.Key, time.Duration)
+}
+
+// Deps is what a Table needs.
+type Deps struct {
+	Site    string
+	Store   Store
+	Desired *desired.View
+	Names   *rename.Map // nil if the registry uses the names of the catalog
+	Queue   Queue
+	Report  wait.Notifier // set when the site has something new to report
+	Env     *env.Env      // its clock limits the times of pushes
+}
+
+// Table has one entry for each ref. It is safe for concurrent use.
+type Table struct {
+	// Written is set when this site has changed a tag, or found it as it should be.
+	Written wait.Notifier
+	// OldChanged is set when the images from before the agent may have changed.
+	OldChanged wait.Notifier
+
+	deps     Deps
+	repairMu sync.Mutex // a repair changes in the store and in memory together
+
+	mu      sync.Mutex
+	entries map[catalog.Ref]*entry // without those that are empty
+	// Indexes of the entries. edit keeps them up to date.
+	pending pendingRefs
+	pushes  map[catalog.Ref]*entry          // those with an unpublished push
+	parked  map[Parked]map[catalog.Ref]bool // by event, except untilFirst
+	// The entries with a note of each bounded kind.
+	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
+
+	line      *btree.BTreeG[*place] // see line.go
+	receiving bool                  // see ExpectOlder
+	opened    time.Time
+
+	repairs  uint64           // the number of the last repair
+	revision uint64           // see Reached
+	received *catalogv1.Scope // see Covers
+	beyond   *treev1.Deferred // see Deferred
+	deferred deferred
+}
+
+// entry is the part of a ref's state that is in memory. Most refs have none.
+type entry struct {
+	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
+	push    *unpublished       // a change in this registry that the catalog lacks
+	parked  Parked
+	inLine  *place   // in the line, or nil
+	aside   bool     // it has left the line, although it is pending
+	running *running // the delivery in progress
+	putting bool     // it puts the tag just now
+
+	ahead    uint64 // the revision whose content is all here, whatever the tag shows
+	repair   uint64 // the number of the last loss that is not repaired
+	lacking  *lackingLayers
+	unserved *unserved
+	dispute  *dispute
+	standby  *standby
+
+	// These notes may be dropped at any time.
+	seen   *seenRecord
+	pushed *notedPush
+	effort *effort
+	lost   string // see FirstLoss
+}
+
+// maxNotes bounds the refs that have a note of one kind, and those with an unpublished push.
+const maxNotes = 10_000
+
+// Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
+func Open(deps Deps) (*Table, error) {
+	t := &Table{
+		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), line: newLine(), opened: time.Now(),
+		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
+		parked: map[Parked]map[catalog.Ref]bool{UntilThaw: {}, UntilRolloutEnds: {}},
+	}
+	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
+		notes, _ := simplelru.NewLRU(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
+		return notes // only a size below 1 is an error
+	}
+	t.seen = bounded(func(e *entry) { e.seen = nil })
+	t.pushed = bounded(func(e *entry) { e.pushed = nil })
+	t.effort = bounded(func(e *entry) { e.effort = nil })
+	t.lost = bounded(func(e *entry) { e.lost = "" })
+	return t, errors.Join(t.loadRepairs(), t.loadUnserved())
+}
+
+// get returns a copy of a ref's entry.
+func (t *Table) get(ref catalog.Ref) entry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.entries[ref]; e != nil {
+		return *e
+	}
+	return entry{}
+}
+
+// edit is the only way to change an entry. change replaces the values behind pointers and does not modify them,
+// since copies from get share them.
+func (t *Table) edit(ref catalog.Ref, change func(*entry)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.editLocked(ref, change)
+}
+
+// note is edit for a note of a bounded kind. It drops the oldest note of that kind if there are too many.
+func (t *Table) note(kind *simplelru.LRU[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, has := kind.Get(ref); !has { // Add would drop the note that it has
+		kind.Add(ref, struct{}{})
+	}
+	t.editLocked(ref, change)
+}
+
+// editAll changes all entries.
+func (t *Table) editAll(change func(catalog.Ref, *entry)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for ref := range t.entries {
+		t.editLocked(ref, func(e *entry) { change(ref, e) })
+	}
+}
+
+func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
+	e := t.entries[ref]
+	if e == nil {
+		e = new(entry)
+	}
+	was := *e
+	change(e)
+	t.updateLine(ref, e)
+	if *e == was {
+		return
+	}
+	index(t.entries, ref, e, *e != entry{})
+	index(t.pushes, ref, e, e.push != nil)
+	for event, parked := range t.parked {
+		index(parked, ref, true, e.parked&event != 0)
+	}
+	if e.pending != was.pending || e.push != was.push {
+		t.pending.replace(ref, was.pending, e.pending)
+		t.deps.Report.Set()
+	}
+	if e.effort == nil && was.effort != nil { // most end with their delivery
+		t.effort.Remove(ref)
+	}
+}
+
+// index puts a value into a map, or removes it.
+func index[K comparable, V any](m map[K]V, key K, value V, in bool) {
+	if in {
+		m[key] = value
+	} else {
+		delete(m, key)
+	}
+}

@@ -1,0 +1,209 @@
+package causes
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+var (
+	// ErrNoParent and ErrNoMember mean that there is no site to fetch from.
+	ErrNoParent = errors.New("attached to no parent")
+	ErrNoMember = errors.New("no other member is reachable")
+
+	// ErrSilent means that a check of the registry got no answer in time. Whether the registry hangs or the network
+	// fails is not known then.
+	ErrSilent = errors.New("the registry is silent")
+
+	// ErrBehind means that the catalog of this member is out of date, so the root rejects what it proposes.
+	ErrBehind = errors.New("this site's catalog is behind, because its raft log can't be written")
+
+	// ErrInLine means that the content of a tag is here, and that the tag waits for older ones.
+	ErrInLine = errors.New("older tags are put first")
+
+	// ErrNoPlace means that a delivery needs the link, and that enough others wait for it already.
+	ErrNoPlace = errors.New("other images are fetched first")
+
+	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.
+	ErrChanged = errors.New("changed meanwhile")
+)
+
+// IncompleteError means that the registry has an image, but not all its parts. A clean-up that deletes untagged
+// manifests leads to that, since the platforms of a tagged image have no tags.
+type IncompleteError struct {
+	What string // the missing part, with its digest
+	Err  error
+}
+
+func (e *IncompleteError) Error() string {
+	return "the registry lacks " + e.What + ": push the image again"
+}
+func (e *IncompleteError) Unwrap() error { return e.Err }
+
+// GRPCStatus returns the answer to a client that asked to publish the image.
+func (e *IncompleteError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
+// PolicyError means that a ref may not change, because a policy that seems to be meant for it has a fault.
+type PolicyError struct {
+	Ref   catalog.Ref
+	Fault string
+}
+
+func (e *PolicyError) Error() string {
+	return fmt.Sprintf("repository %s waits until a policy is corrected: %s", e.Ref.Repository, e.Fault)
+}
+
+// GRPCStatus returns the answer to a client that asked to publish or promote the ref.
+func (e *PolicyError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
+// PlatformsRefusedError means that the registry rejects an index without the platforms that this site does not
+// subscribe to.
+type PlatformsRefusedError struct{ Err error }
+
+func (e *PlatformsRefusedError) Error() string {
+	return "an index without all its platforms is refused: " + e.Err.Error()
+}
+func (e *PlatformsRefusedError) Unwrap() error { return e.Err }
+
+// LeftOutError lists referrers that are not published with an image.
+type LeftOutError struct {
+	Revision uint64 // of the record that the site shows
+	Reasons  []error
+	Surplus  int // number of referrers beyond what a record can hold
+}
+
+// Empty reports whether no referrer is left out.
+func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
+
+// registryFailure returns why the registry could not list the referrers, if that is why some are left out: then nothing
+// is wrong with them. It returns any other error as it is.
+func registryFailure(err error) error {
+	var out *LeftOutError
+	if errors.As(err, &out) {
+		for _, reason := range out.Reasons {
+			if errors.Is(reason, registry.ErrUnavailable) || notAllowed(reason) {
+				return reason
+			}
+		}
+	}
+	return err
+}
+
+func (e *LeftOutError) Error() string {
+	const most = 3
+	var parts []string
+	for _, err := range e.Reasons[:min(len(e.Reasons), most)] {
+		parts = append(parts, wording.Error(err))
+	}
+	if n := len(e.Reasons) - most; n > 0 {
+		parts = append(parts, fmt.Sprintf("%d more can't be carried", n))
+	}
+	if e.Surplus > 0 {
+		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", phrase.Count(e.Surplus,
+			"referrer"), catalog.MaxReferrers))
+	}
+	return "left out: " + strings.Join(parts, "; ")
+}
+
+// SizeError means that a manifest gives a wrong size for a layer or config. The manifest is wrong, not the layer, so
+// other images with that layer are not affected.
+type SizeError struct {
+	Manifest, Blob string
+	Named          int64
+	Has            string // what is known of the real size
+	Err            error  // may be nil
+}
+
+func (e *SizeError) Error() string { return e.What() + ": build the image again, and push it" }
+func (e *SizeError) Unwrap() error { return e.Err }
+
+// What returns what is wrong, without what to do about it.
+func (e *SizeError) What() string {
+	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s", e.Manifest, e.Blob, e.Named, e.Has)
+}
+
+// GRPCStatus returns the answer to a client that asked to publish the image.
+func (e *SizeError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
+// Is makes it an error of the image itself, which no retry fixes.
+func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid }
+
+// DamagedError means that a registry has a damaged file in place of a blob, and keeps it when the blob is uploaded.
+type DamagedError struct {
+	Blob       string
+	Has, Named int64
+	Err        error
+}
+
+func (e *DamagedError) Error() string {
+	return fmt.Sprintf("blob %s has %d bytes, not %d: %v", e.Blob, e.Has, e.Named, e.Err)
+}
+func (e *DamagedError) Unwrap() error { return e.Err }
+
+// BlobFile returns where the distribution registry and Harbor store a blob.
+func BlobFile(digest string) string {
+	algorithm, hex, _ := strings.Cut(digest, ":")
+	return fmt.Sprintf("blobs/%s/%.2s/%s/data", algorithm, hex, hex)
+}
+
+// PrivateError means that the registry refuses fanout's own repository for an image that must not be pulled yet.
+type PrivateError struct{ Err error }
+
+func (e *PrivateError) Error() string {
+	return "staged content can't be kept private: " + e.Err.Error()
+}
+func (e *PrivateError) Unwrap() error { return e.Err }
+
+// DiskFullError is an error of the embedded registry while its disk is full. The registry itself does not say so.
+type DiskFullError struct {
+	Err  error
+	Left int64 // free bytes
+}
+
+func (e *DiskFullError) Error() string {
+	return fmt.Sprintf("%v; the disk of the embedded registry has %s left", e.Err, phrase.Bytes(e.Left))
+}
+func (e *DiskFullError) Unwrap() error { return e.Err }
+
+// noAccountError means that a registry refuses a request, and that no account is configured for it.
+type noAccountError struct{ Err error }
+
+func (e *noAccountError) Error() string { return e.Err.Error() }
+func (e *noAccountError) Unwrap() error { return e.Err }
+
+// ErrUnkept ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
+var ErrUnkept = errors.New("the delivery was interrupted")
+
+// RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
+type RefusedError struct {
+	Ref   catalog.Ref
+	Waits bool   // nothing has failed: the tag has not moved, or a scan is running
+	Next  string // the digest of the refused image, if the tag has not moved to it
+	Err   error
+}
+
+func (e *RefusedError) Error() string { return e.Err.Error() }
+func (e *RefusedError) Unwrap() error { return e.Err }
+
+// SignatureError means that a tag waits for a signature of its image that can't be put back.
+type SignatureError struct {
+	Ref catalog.Ref // of the signature
+	Err error
+}
+
+func (e *SignatureError) Error() string { return "its signature " + e.Ref.Tag + ": " + e.Err.Error() }
+func (e *SignatureError) Unwrap() error { return e.Err }

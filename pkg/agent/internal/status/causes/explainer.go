@@ -1,0 +1,375 @@
+package causes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// MaxClockDifference is how much the clocks of two sites of headquarters may differ.
+const MaxClockDifference = 2 * time.Second
+
+// Explainer explains errors of one site.
+type Explainer struct {
+	Config  *config.Config
+	Names   *naming.Names
+	Missing *Missing
+	// HeldBytes returns how much of a project is held content; nil: none.
+	HeldBytes func(project string) int64
+
+	Address    string // of the registry; empty at a witness
+	ConfigFile string // the agent's configuration; empty: it is not known
+}
+
+// Explain returns what an error means for a ref, and what a person does about it. Without a ref it takes the repository
+// from the registry's answer.
+func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
+	if signature := new(SignatureError); errors.As(err, &signature) {
+		t := x.Explain(signature.Ref, signature.Err)
+		t.Summary = fmt.Sprintf("its signature %s is missing: %s", signature.Ref.Tag, t.GetSummary())
+		return t
+	}
+	err = x.withoutAccount(registryFailure(err))
+	c := causeOf(err)
+	var e *registry.Error
+	if errors.As(err, &e) && ref == (catalog.Ref{}) {
+		ref.Repository = e.Repository
+	}
+	refused := new(RefusedError)
+	if errors.As(err, &refused) {
+		ref = refused.Ref // it may be another ref of the same set
+	}
+	if errors.As(err, new(*PrivateError)) {
+		ref = catalog.Ref{Repository: registry.HeldRepository}
+	}
+	values := x.placeholders(ref)
+	x.addDetails(values, c, err)
+	summary := c.summary
+	if refused.Next != "" {
+		values["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+		summary += "; " + fmt.Sprintf("the tag %s stays as it is", ref)
+	}
+	t := New(c.Name, fill(summary, values), fill(x.fixOf(c, err), values))
+	if e != nil {
+		t.Status, t.Code, t.Message = uint32(e.Status), e.Code, e.Message
+	}
+	return t
+}
+
+// ExplainWithError is Explain without a ref, for reports that have no other place for the error itself.
+func (x *Explainer) ExplainWithError(err error) *treev1.Trouble {
+	t := x.Explain(catalog.Ref{}, err)
+	t.Error = wording.Error(err)
+	return t
+}
+
+// Summarize returns what an error means, in one sentence. Everything that people read about an error begins with it;
+// the whole error is in JSON documents and in the log.
+func (x *Explainer) Summarize(err error) string {
+	var answer interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &answer) && !errors.As(err, new(*transfer.SourcesError)) {
+		return Short(wording.Of(err)) // another agent has explained it
+	}
+	return x.Explain(catalog.Ref{}, err).GetSummary()
+}
+
+// CallerError returns what the caller of a command gets for an error: one sentence, with the action in its details. An
+// error that was written for callers stays as it is.
+func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error) error {
+	var answer interface{ GRPCStatus() *status.Status }
+	if err == nil || ctx.Err() != nil || errors.As(err, &answer) {
+		return err
+	}
+	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
+		return status.Error(codes.FailedPrecondition, refusal.Message) // it says what is wrong, and the fix
+	}
+	t := x.Explain(ref, err)
+	code := codes.FailedPrecondition
+	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == CauseNoRoot {
+		code = codes.Unavailable
+	}
+	st := status.New(code, t.GetSummary())
+	if with, err := st.WithDetails(t); err == nil {
+		st = with
+	}
+	return st.Err()
+}
+
+// withoutAccount marks the refusal of a request by a registry for which no account is configured.
+func (x *Explainer) withoutAccount(err error) error {
+	if x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == "" && notAllowed(err) {
+		return &noAccountError{Err: err}
+	}
+	return err
+}
+
+// renameFixes are the fixes for names that a registry does not accept, at sites that can use other names. To leave the
+// repository out is no fix: a site also receives what the groups below it subscribe to.
+var renameFixes = map[string]string{
+	"repository-name": "give {repository} a name that {registry} accepts, with registry.names in the " +
+		"configuration of {site}, and restart its agent",
+	"name-without-project": `put {repository} into a project: set registry.names: [{match: "*", as: "library/*"}] in the configuration of {site}, and restart its agent`,
+	"proxy-cache": "give {repository} another project in {registry}, with registry.names in the " +
+		"configuration of {site}, and restart its agent",
+	"project-name": "give {repository} another project in {registry}, with registry.names in the " +
+		"configuration of {site}, and restart its agent",
+}
+
+// fixOf returns the fix for the cause of an error, with its placeholders.
+func (x *Explainer) fixOf(c Cause, err error) string {
+	if fix := renameFixes[c.Name]; fix != "" && !x.Config.Headquarters() {
+		return fix
+	}
+	if c.Name == "account-missing" && x.Config.Registry.Type == registry.TypeHarbor {
+		return "as an administrator of Harbor, run at {site}: {setup}"
+	}
+	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
+		return "let the user of fanoutd read {passwordFile}; under systemd it must not be in /home or /root"
+	}
+	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
+		if e := new(registry.Error); x.Config.Registry.Type == registry.TypeHarbor && errors.As(err, &e) && e.Status != 0 {
+			// Harbor gives the same answer in all these cases, and the command repairs each.
+			return "{username} has expired or is disabled, or {passwordFile} has the wrong password; " +
+				"as an administrator of Harbor, run at {site}: {setup}"
+		}
+		return "write the password of {username} into {passwordFile}"
+	}
+	return c.fix
+}
+
+// HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in
+// the agent's configuration, it also changes that.
+func (x *Explainer) HarborSetup(write bool) string {
+	c := x.Config
+	return harbor.SetupCommand(c.Registry.URL, x.ConfigFile, write || c.Registry.Username == "" || c.Headquarters() && c.Webhook.URL == "")
+}
+
+// FixFor returns what a person does now about a cause that a ref has.
+func (x *Explainer) FixFor(cause string, ref catalog.Ref) string {
+	i := slices.IndexFunc(All, func(c Cause) bool { return c.Name == cause })
+	return fill(All[i].fix, x.placeholders(ref))
+}
+
+// ProjectHere returns the first part of the name that a repository has in the registry.
+func (x *Explainer) ProjectHere(repo string) string {
+	return naming.ProjectOf(x.Names.Rules.Name(repo))
+}
+
+func fill(text string, values map[string]string) string {
+	for k, v := range values {
+		text = strings.ReplaceAll(text, k, v)
+	}
+	return text
+}
+
+// placeholders returns the values that do not depend on the error.
+func (x *Explainer) placeholders(ref catalog.Ref) map[string]string {
+	values := map[string]string{
+		"{ref}":          ref.Repository,
+		"{repository}":   ref.Repository,
+		"{there}":        x.Names.Rules.Name(ref.Repository), // the repository's name in the registry
+		"{project}":      x.ProjectHere(ref.Repository),
+		"{registry}":     x.Address,
+		"{certified}":    "the registry", // what presented a certificate
+		"{storage}":      x.Address,
+		"{disk}":         x.Config.DataDir,
+		"{username}":     x.Config.Registry.Username,
+		"{passwordFile}": x.Config.Registry.PasswordFile,
+		"{site}":         x.Config.Site,
+		"{setup}":        x.HarborSetup(true),
+		"{group}":        x.Config.Group,
+		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
+		"{figures}":      "",
+		"{source}":       "", // the site that sent wrong bytes, as an argument
+
+		"{repositories}": x.ToCreate(CauseNoRepository, ref.Repository, maxToCreate),
+		"{projects}":     x.ToCreate(CauseNoProject, ref.Repository, maxToCreate),
+	}
+	if ref.Tag != "" {
+		values["{ref}"] = ref.String()
+	}
+	if x.Config.Registry.Type == "embedded" {
+		values["{storage}"] = x.Config.Registry.Data
+	}
+	return values
+}
+
+// addDetails adds the values that come from the error.
+func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
+	var (
+		taken      *naming.TakenError
+		size       *SizeError
+		incomplete *IncompleteError
+		tokens     *registry.TokenServiceError
+		full       *DiskFullError
+		redirect   *registry.RedirectError
+	)
+	if errors.As(err, &redirect) {
+		values["{certified}"], values["{registry}"] = redirect.Host+", to which the registry redirects,", redirect.Host
+		if errors.Is(err, registry.ErrStorage) {
+			values["{figures}"] = " (" + redirect.Err.Error() + ")"
+		}
+	}
+	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
+		values["{figures}"] = quote(private.Err)
+	}
+	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
+		values["{figures}"] = fmt.Sprintf(" (%s of %s, and %s more are needed)", q.Used, q.Limit, q.Adding)
+		if x.HeldBytes != nil {
+			if n := x.HeldBytes(q.Project); n > 0 {
+				values["{figures}"] = fmt.Sprintf(" (%s of %s, of which %s are held content, and %s more are needed)",
+					q.Used, q.Limit, phrase.Bytes(n), q.Adding)
+			}
+		}
+	}
+	if errors.As(err, &size) {
+		values["{figures}"] = " (" + size.What() + ")"
+	}
+	if errors.As(err, &incomplete) {
+		values["{figures}"] = " (" + incomplete.What + " is missing)"
+	}
+	if damaged := new(DamagedError); errors.As(err, &damaged) {
+		values["{figures}"], values["{file}"] = fmt.Sprintf(" (%d of %d bytes)", damaged.Has, damaged.Named), BlobFile(damaged.Blob)
+	}
+	if errors.As(err, &taken) {
+		values["{owner}"], values["{there}"] = taken.Owner, taken.Name
+	}
+	if errors.As(err, &tokens) {
+		values["{tokenService}"] = tokens.Service
+	}
+	if errors.As(err, &full) {
+		values["{storage}"] = fmt.Sprintf("%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+	}
+	if older := transfer.OlderVersionOf(err); older != nil {
+		values["{older}"], values["{kind}"] = older.Site, older.What
+	}
+	if sites := transfer.SilentSites(err); len(sites) > 0 {
+		values["{silent}"] = strings.Join(sites, ", ")
+	}
+	if sites := transfer.FailingSites(err); len(sites) > 0 {
+		values["{failing}"] = strings.Join(sites, ", ")
+	}
+	if site := badSource(err); site != "" {
+		values["{source}"] = " " + site
+	}
+	if strings.Contains(c.summary, "{said}") {
+		values["{said}"] = quote(err)
+	} else if c.Name == "content-invalid" && values["{figures}"] == "" {
+		values["{figures}"] = quote(err)
+	}
+}
+
+// badSource returns the site that sent content with wrong bytes, or "" if it is not known.
+func badSource(err error) string {
+	var all *transfer.SourcesError
+	if errors.As(err, &all) {
+		for i, err := range all.Errs {
+			if s := all.Sources[i]; s.Site != "" && (errors.Is(err, transfer.ErrBadSource) || errors.Is(err,
+				transfer.ErrCorrupt)) {
+				return s.Site
+			}
+		}
+	}
+	return ""
+}
+
+// maxQuote bounds what a sentence quotes of an error, in bytes.
+const maxQuote = 120
+
+// quote returns, in brackets, what distinguishes an error from others with the same cause: the message of a registry
+// without its error code, or the innermost error of a chain.
+func quote(err error) string {
+	var (
+		e       *registry.Error
+		refusal *catalog.Refusal
+		text    string
+	)
+	switch {
+	case errors.As(err, &e):
+		text = e.Message
+		if e.Code == "" && e.Status != 0 { // from a proxy, and often a whole page
+			text = ""
+		} else if e.Status < http.StatusInternalServerError {
+			text = afterCode(e.Code, text)
+		} else {
+			text = innermost(text)
+		}
+		text, _, _ = strings.Cut(text, harborSetting)
+		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
+	case errors.As(err, &refusal):
+		text = refusal.Message
+		if ref, rest, ok := strings.Cut(text, ": "); ok && !strings.Contains(ref, " ") {
+			text = rest
+		}
+		text, _, _ = strings.Cut(text, ": ")
+	default:
+		text = innermost(strings.TrimSuffix(wording.Error(err), ": "+registry.ErrInvalid.Error()))
+		if text == reconcile.ErrMalformed.Error() {
+			return "" // the summary says so
+		}
+	}
+	text = phrase.Clip(text, maxQuote)
+	return " (" + strings.TrimRight(text, ".") + ")"
+}
+
+// afterCode returns the first part of a message that says more than its error code.
+func afterCode(code, message string) string {
+	parts := strings.Split(message, ": ")
+	for len(parts) > 1 && strings.EqualFold(strings.ReplaceAll(code, "_", " "), parts[0]) {
+		parts = parts[1:]
+	}
+	return parts[0]
+}
+
+// innermost returns the last part of a chain of errors.
+func innermost(text string) string {
+	text = wording.FirstLine(text)
+	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
+}
+
+// Short keeps the outermost and the innermost part of a chain of errors.
+func Short(text string) string {
+	parts := strings.Split(text, ": ")
+	if len(parts) > 2 {
+		return parts[0] + ": " + parts[len(parts)-1]
+	}
+	return text
+}
+
+// Reason returns why a pending ref is not delivered, in one sentence.
+func Reason(p *treev1.PendingRef) string {
+	return cmp.Or(p.GetTrouble().GetSummary(), Short(wording.FirstLine(p.GetReason())))
+}
+
+// PendingProblem returns the problem of a pending ref, with the error itself, or nil.
+func PendingProblem(p *treev1.PendingRef) *treev1.Trouble {
+	if p.GetTrouble() == nil {
+		return nil
+	}
+	t := proto.CloneOf(p.GetTrouble())
+	t.Error = p.GetReason()
+	return t
+}

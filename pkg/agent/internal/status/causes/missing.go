@@ -1,0 +1,110 @@
+package causes
+
+import (
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	CauseNoRepository = "repository-missing"
+	CauseNoProject    = "missing-project"
+
+	// maxToCreate bounds the names in one piece of advice.
+	maxToCreate = 20
+)
+
+// Missing collects the repositories that the registry lacks and does not create itself, so that a person can create all
+// of them at once. Amazon ECR has only repositories that were created before, and a Harbor may have only such projects.
+// It is safe for concurrent use.
+type Missing struct {
+	Found wait.Notifier // set when another one is found
+
+	mu    sync.Mutex
+	repos map[string]bool // by their names in the catalog
+}
+
+func NewMissing() *Missing { return &Missing{Found: wait.NewNotifier()} }
+
+// Replace sets the missing repositories, and returns those from before.
+func (m *Missing) Replace(repos map[string]bool) (before map[string]bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	before, m.repos = m.repos, repos
+	return before
+}
+
+// Has reports whether a repository is missing.
+func (m *Missing) Has(repo string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.repos[repo]
+}
+
+// All returns the missing repositories, sorted.
+func (m *Missing) All() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Sorted(maps.Keys(m.repos))
+}
+
+func (m *Missing) add(repo string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.repos == nil {
+		m.repos = map[string]bool{}
+	}
+	m.repos[repo] = true
+}
+
+// NoteMissing records that a repository is missing if the error of a push means that.
+func (x *Explainer) NoteMissing(repo string, err error) {
+	if x.MustCreate(err) && !x.Missing.Has(repo) {
+		x.Missing.add(repo)
+		x.Missing.Found.Set()
+	}
+}
+
+// MustCreate reports whether a push failed because a person must create something first: a project in Harbor, and a
+// repository elsewhere.
+func (x *Explainer) MustCreate(err error) bool {
+	return err != nil && causeOf(x.withoutAccount(err)).Name == x.MissingCause()
+}
+
+// MissingCause returns the cause of pushes that fail because something must be created first.
+func (x *Explainer) MissingCause() string {
+	if x.Config.Registry.Type == registry.TypeHarbor {
+		return CauseNoProject
+	}
+	return CauseNoRepository
+}
+
+// ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
+// missing, and in any case what a repository needs, if one is given.
+func (x *Explainer) ToCreate(cause, repo string, most int) string {
+	one, many, name := "repository", "repositories", x.Names.Rules.Name
+	if cause == CauseNoProject {
+		one, many, name = "project", "projects", x.ProjectHere
+	}
+	var names []string
+	if cause == x.MissingCause() {
+		for _, other := range x.Missing.All() {
+			names = append(names, name(other))
+		}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	// The order is the same in all answers, unless the one that is asked about would not be shown.
+	if i := slices.Index(names, name(repo)); repo != "" && (i < 0 || i >= most) {
+		names = append([]string{name(repo)}, slices.DeleteFunc(names,
+			func(n string) bool { return n == name(repo) })...)
+	}
+	if len(names) == 1 {
+		return one + " " + names[0]
+	}
+	return many + " " + phrase.List(names, most)
+}

@@ -1,0 +1,39 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+)
+
+// checkAccess checks whether roles limit what people may do.
+func (d *Doctor) checkAccess() Check {
+	const name = "access"
+	t := d.Node.Catalog().Access()
+	switch {
+	case d.Identity != nil && !d.Node.Replayed():
+		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
+	case !access.Open(t):
+		return ok(name, "roles apply: "+phrase.Count(len(t.GetBindings()), "binding"))
+	case d.Node.AccessOpenSince(d.Identity).IsZero():
+		return ok(name, "without TLS, only users of this machine can call the agent")
+	}
+	return Warn(name, "everybody with a user certificate may do everything",
+		"give roles to people at headquarters, with fanoutctl access apply (docs/security.md)")
+}
+
+// checkLogin checks whether the server where people log in answers. There is no check if none is configured.
+func (d *Doctor) checkLogin(ctx context.Context) []Check {
+	const name = "login"
+	if d.Login == nil {
+		return nil
+	}
+	if err := d.Login.Ask(ctx); err != nil {
+		return []Check{Warn(name, fmt.Sprintf("%s can't be asked, so nobody can log in here: %s", d.Login.Issuer(),
+			wording.FirstLine(err.Error())), "start that server, or correct oidc.issuer or oidc.caFile")}
+	}
+	return []Check{ok(name, "people log in at "+d.Login.Issuer())}
+}

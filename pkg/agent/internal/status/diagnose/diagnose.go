@@ -1,0 +1,194 @@
+// Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
+// receive content (readiness), and with a ref at a site (why).
+package diagnose
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	// doctorTimeout bounds one question to another agent.
+	doctorTimeout = 5 * time.Second
+	// rightsTimeout bounds the check of what the registry allows.
+	rightsTimeout = 12 * time.Second
+	// MemberTimeout bounds all checks of another member. fanoutctl waits longer.
+	MemberTimeout = 25 * time.Second
+)
+
+// Doctor finds out what is wrong with this agent, its group and its registry.
+type Doctor struct {
+	Config    *config.Config
+	Env       *env.Env
+	Identity  *identity.Source // nil without TLS
+	Login     *login.Provider  // nil: people can't log in
+	Node      *member.Member
+	Peers     *peers.Peers
+	Issuer    *issuer.Issuer
+	Sites     Sites
+	Desired   *desired.View
+	Refs      *refs.Table
+	Spool     *store.Spool
+	Explainer *causes.Explainer
+	// Faults returns the settings that can't do what their author meant.
+	Faults func() []faults.Fault
+	// LinkRate returns the last measured rate of arriving content, in bytes per second.
+	LinkRate func() int64
+
+	Registry *local.Registry // nil at a witness
+	Checks   *local.Checks
+	Webhooks *keeper.Webhooks
+	// Notifications says how the registry's notifications were answered.
+	Notifications *publish.Webhooks
+	// PolledAt returns when a registry without notifications was last compared with the catalog, or zero.
+	PolledAt func() time.Time
+	// SearchMissing finds the repositories that a person must create.
+	SearchMissing func(context.Context)
+	// Existing returns the number of images that were in the registry before the agent.
+	Existing func() int64
+	// Unpublished returns the pushes that are not published yet.
+	Unpublished func() map[string]*treev1.PendingRef
+
+	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
+	HookWait time.Duration
+
+	// File reads the configuration file again; nil if there is none.
+	File interface {
+		Load() (*config.Config, error)
+	}
+}
+
+// Sites reaches other sites, and knows why one does not answer. *overview.Overview implements it.
+type Sites interface {
+	Reach(ctx context.Context, site string) (adminv1.AdminServiceClient, error)
+	Refused(site string) *treev1.Trouble
+}
+
+// States of a check.
+const (
+	CheckOK   = "ok"
+	CheckWarn = "warn"
+	CheckFail = "fail"
+	// checkUnknown means that something can't be found out from here.
+	checkUnknown = "unknown"
+)
+
+// Check is the result of one check.
+type Check struct {
+	Name, State, Detail string
+	Fix                 string // what a person does; empty if all is well
+	err                 string // the whole error, if Detail is a summary
+}
+
+func ok(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
+
+// Warn returns a check that found a risk.
+func Warn(name, detail, fix string) Check {
+	return Check{Name: name, State: CheckWarn, Detail: detail, Fix: fix}
+}
+
+// Fail returns a check that found a problem.
+func Fail(name, detail, fix string) Check {
+	return Check{Name: name, State: CheckFail, Detail: detail, Fix: fix}
+}
+
+// Unknown returns a check that could not be made.
+func Unknown(name, detail string) Check {
+	return Check{Name: name, State: checkUnknown, Detail: detail}
+}
+
+// with adds the whole error.
+func (c Check) with(err error) Check {
+	c.err = wording.Error(err)
+	return c
+}
+
+// Message returns the check as it is sent.
+func (c Check) Message() *adminv1.Check {
+	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
+}
+
+// inParallel makes checks at the same time, and returns them in order.
+func inParallel(n int, check func(i int) Check) []Check {
+	out := make([]Check, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { out[i] = check(i) })
+	}
+	wg.Wait()
+	return out
+}
+
+// Examine makes all checks of this site, in a fixed order.
+func (d *Doctor) Examine(ctx context.Context) []Check {
+	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch(), d.checkQuorum(ctx))
+	checks = append(checks, d.checkClones()...)
+	checks = append(checks, d.checkPorts(ctx)...)
+	checks = append(checks, d.checkClocks(ctx)...)
+	checks = append(checks, d.checkCertificates(time.Now())...)
+	checks = append(checks, d.checkAuthority(ctx)...)
+	checks = append(checks, d.checkAccess(), d.checkDisk())
+	checks = append(checks, d.checkLogin(ctx)...)
+	checks = append(checks, d.checkTrust(time.Now())...)
+	checks = append(checks, d.checkParents(ctx)...)
+	if who := serving.Clients(d.Config); who != "" {
+		checks = append(checks, ok("registry clients", who))
+	}
+	if d.Registry != nil {
+		checks = append(checks, d.CheckRights(ctx)...)
+		checks = append(checks, d.CheckMissing(ctx)...)
+		checks = append(checks, d.checkTagRules(ctx)...)
+		checks = append(append(checks, d.checkPulls()...), d.checkRescans(ctx)...)
+		checks = append(append(checks, d.CheckNotifications(ctx)...), d.CheckSweep())
+		if d.Config.Headquarters() {
+			checks = append(checks, d.CheckExisting(), d.CheckPushes())
+		}
+	}
+	if d.Config.Headquarters() {
+		checks = append(append(checks, d.checkAllowed()), d.checkUnused()...)
+	}
+	checks = append(checks, d.checkPullsBelow()...)
+	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))
+}
+
+// inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
+var inexact = []string{
+	"rights", "rights-read", "rights-delete", "registry-lacks", "registry-refuses",
+	"registry-answer", "agent-error",
+}
+
+// registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
+// only the check knows what to do.
+func (d *Doctor) registryFailed(name string, err error, fix string) Check {
+	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: history.MarkerTag(d.Config.Site)}, err)
+	if !slices.Contains(inexact, causes.Exact(t)) {
+		fix = t.GetMend()
+	}
+	return Fail(name, d.Explainer.Summarize(err), fix).with(err)
+}

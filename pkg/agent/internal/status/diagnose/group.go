@@ -1,0 +1,249 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// lostMajority is the section of the manual for a group that can't elect a root any more.
+const lostMajority = `"A group that lost its majority for good" in docs/operations.md`
+
+// checkSettings checks whether this site's configuration matches what the group agreed on.
+func (d *Doctor) checkSettings() Check {
+	const name = "group's settings"
+	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
+		return Warn(name, "the group's settings are not known here yet",
+			"wait until the group has a root, then check again")
+	}
+	if site := setup.IgnoresTags(d.Config, d.Desired); site != "" {
+		return Fail(name, "subscribe.tags is set, but the agent of "+site+" is too old for it, so the group may get all tags",
+			"upgrade that agent")
+	}
+	if t := causes.SubscriptionWaits(d.Desired.SubscriptionLoss()); t != nil {
+		return Fail(name, t.GetSummary(), t.GetMend())
+	}
+	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
+		return Fail(name, "this site's configuration differs from the group's settings in "+key,
+			"set "+key+" to the same in the configuration of all members, and restart them")
+	}
+	return ok(name, "this site's configuration matches them")
+}
+
+// checkMembership checks whether this site belongs to its group.
+func (d *Doctor) checkMembership() Check {
+	const name = "membership"
+	if d.Node.Removed() {
+		return Fail(name, d.Node.RemovedReason(), fmt.Sprintf("run fanoutctl member add %s %s at a member",
+			d.Config.Site, d.Config.Raft.Advertise))
+	}
+	if why := d.Node.Estranged(); why != "" {
+		return Fail(name, why, "check raft.members in the configuration of all members")
+	}
+	if why := d.Node.Roster().Split; why != "" {
+		return Fail(name, why, "run 'fanoutctl images --local' at each member to find the wrong one; remove it "+
+			"with fanoutctl member remove, "+
+			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
+	}
+	return ok(name, "a member of "+d.Config.Group)
+}
+
+// checkClones returns a failed check for each machine that was cloned, in this group or below it.
+func (d *Doctor) checkClones() (checks []Check) {
+	reasons := map[string]bool{d.Node.Roster().Cloned: true}
+	for _, h := range d.Node.Health().Sites {
+		if h.GetCloned() {
+			reasons[h.GetReason()] = true
+		}
+	}
+	delete(reasons, "")
+	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
+		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there",
+			causes.Cloned(reason).GetMend()))
+	}
+	return checks
+}
+
+// checkEpoch checks whether this group, and those below it, have a catalog that follows the one above. Only a root knows
+// that.
+func (d *Doctor) checkEpoch() Check {
+	const name = "epoch"
+	if why := d.Node.ForeignEpoch(); why != "" {
+		problem, fix, _ := strings.Cut(why, "; ")
+		return Fail(name, problem, fix)
+	}
+	var other []string
+	for _, g := range d.Node.Health().Groups {
+		if d.Node.OtherHistory(g) {
+			other = append(other, g.GetGroup())
+		}
+	}
+	if len(other) == 0 {
+		return ok(name, "no other history of the catalog is known here")
+	}
+	t := causes.OtherHistory(other[0])
+	if len(other) > 1 {
+		t.Summary += "; so have " + phrase.Count(len(other)-1, "other group")
+	}
+	return Warn(name, t.GetSummary(), t.GetMend())
+}
+
+// checkQuorum checks which losses the group can survive, and which it already has.
+func (d *Doctor) checkQuorum(ctx context.Context) Check {
+	const name = "quorum"
+	voters := map[string]bool{}
+	for _, s := range d.Node.Servers() {
+		if s.Voter {
+			voters[s.Site] = true
+		}
+	}
+	n := len(voters)
+	if d.Node.Roster().Root == "" || n == 0 {
+		return d.noRoot(ctx, n)
+	}
+	consequence := "no new records arrive"
+	if d.Config.Headquarters() {
+		consequence = "nothing is published"
+	}
+	switch n {
+	case 1:
+		return Warn(name, "one member: while it is down, "+consequence+"; if its disk is lost, so is the group's catalog",
+			"let two more sites join this group, of which one may be a witness (docs/install.md)")
+	case 2:
+		return Warn(name, "two members with a vote: while either is down, "+consequence,
+			"let a third site join this group, such as a witness (docs/install.md)")
+	}
+	var down []string // as the root knows it; another member knows only itself
+	for _, h := range d.Node.Health().Sites {
+		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
+			down = append(down, h.GetSite())
+		}
+	}
+	text := phrase.Count(n, "member") + " with a vote"
+	if len(down) > 0 {
+		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
+		if spare := (n-1)/2 - len(down); spare > 0 {
+			text += fmt.Sprintf("; %d more may fail", spare)
+		} else {
+			text += "; while one more is down, " + consequence
+		}
+		return Warn(name, text, d.FixUnreachable(down[0]))
+	}
+	text += fmt.Sprintf(", of which %d may be down", (n-1)/2)
+	if d.Node.Roster().Root != d.Config.Site {
+		text += ", including those that are down now"
+	}
+	return ok(name, text)
+}
+
+// noRoot is the check of the quorum of a group without a root, which has n members with a vote.
+func (d *Doctor) noRoot(ctx context.Context, n int) Check {
+	const name = "quorum"
+	const meanwhile = "; registries keep serving meanwhile"
+	majority := n/2 + 1
+	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(n, "member"), majority)
+	if why := d.Node.Waiting(); why != "" {
+		text += "; " + wording.OneLine(why)
+	}
+	if d.Node.FormerName() != "" {
+		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
+	}
+	if lost := d.Node.Replaced(ctx); n > 0 && n-len(lost) < majority {
+		text += fmt.Sprintf("; the disk of %s was lost, so the other members can never elect a root",
+			strings.Join(lost, ", "))
+		return Fail(name, text, "create the group again, see "+lostMajority+meanwhile)
+	}
+	return Fail(name, text, "start the members that are down, or fix the network between them"+meanwhile)
+}
+
+// MemberUnreachable is the check of a member that can't be asked.
+func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
+	if t := d.Sites.Refused(site); t != nil {
+		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
+	}
+	if detail, fix := peers.ExplainHandshake(err); detail != "" {
+		return Fail(name, "it can't be asked: "+detail, fix)
+	}
+	return Fail(name, "it can't be asked ("+wording.Of(err)+")", d.FixUnreachable(site))
+}
+
+// FixUnreachable returns what a person does about a member that does not answer.
+func (d *Doctor) FixUnreachable(site string) string {
+	if t := d.Sites.Refused(site); t != nil {
+		return t.GetMend()
+	}
+	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
+		return overview.UnreachableSite(h).GetMend()
+	}
+	fix := "start the agent of " + site +
+		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
+	if d.Node.Roster().Root == "" { // no member can be removed now
+		return fix + "Only if its disk is lost for good: see " + lostMajority
+	}
+	return fix + "Only if it never comes back: run fanoutctl member remove " + site
+}
+
+// checkClocks compares this site's clock with those of the other members.
+func (d *Doctor) checkClocks(ctx context.Context) []Check {
+	var sites []string
+	for _, m := range d.Node.Catalog().Members() {
+		if m.GetSite() != d.Config.Site {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return inParallel(len(sites), func(i int) Check {
+		name := "clock of " + sites[i]
+		least, most, err := d.clockDifference(ctx, sites[i])
+		if err != nil {
+			return d.MemberUnreachable(name, sites[i], err)
+		}
+		return judgeClock(name, least, most)
+	})
+}
+
+// judgeClock checks a clock that differs from the one here by least to most.
+func judgeClock(name string, least, most time.Duration) Check {
+	text := fmt.Sprintf("it differs by %s to %s from the clock here", least.Round(time.Millisecond),
+		most.Round(time.Millisecond))
+	if least > causes.MaxClockDifference || most < -causes.MaxClockDifference {
+		return Fail(name, fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order", text, causes.MaxClockDifference),
+			"synchronise the clocks of both machines with NTP")
+	}
+	return ok(name, text)
+}
+
+// clockDifference asks a member for its time. The answer was made between the question and its arrival, so the
+// difference is known to within a round trip.
+func (d *Doctor) clockDifference(ctx context.Context, site string) (least, most time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	client, err := d.Sites.Reach(ctx, site)
+	if err != nil {
+		return 0, 0, err
+	}
+	begin := time.Now()
+	v, err := client.Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	if err != nil {
+		return 0, 0, err
+	}
+	end, there := time.Now(), v.GetNow().AsTime()
+	if v.GetNow() == nil {
+		return 0, 0, errors.New("its agent has a version that does not report its time")
+	}
+	return there.Sub(end), there.Sub(begin), nil
+}

@@ -1,0 +1,172 @@
+package diagnose
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/install/harborrights"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// These are names of checks.
+	webhooksOfProjects = "webhooks of projects"
+	rightsInHarbor     = "registry: rights in Harbor"
+
+	asAdministrator = "as an administrator of Harbor, run: "
+	// HookWait is how long Harbor may take to report a push: it looks for new ones every five seconds.
+	HookWait = 8 * time.Second
+	// hookRecent is how long a webhook that arrived proves that others will.
+	hookRecent = time.Hour
+)
+
+// CheckHarbor checks the rights and the expiry of the robot account. At headquarters it also checks whether
+// each project reports pushes.
+func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
+	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
+	defer cancel()
+	client, err := d.Webhooks.Harbor()
+	if client == nil && err == nil {
+		return nil
+	}
+	var projects []harbor.Project
+	if err == nil {
+		projects, err = client.Projects(ctx)
+	}
+	if err != nil {
+		return []Check{Unknown(rightsInHarbor, "Harbor does not list its projects: "+wording.Error(err))}
+	}
+	version, err := client.Version(ctx)
+	if err != nil {
+		return []Check{Unknown(rightsInHarbor, "Harbor does not tell its version: "+wording.Error(err))}
+	}
+	command, rights := d.Explainer.HarborSetup(false), harborrights.For(version, d.Config.Webhook.URL != "")
+	var out []Check
+	if err := harborrights.Check(version); err != nil {
+		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
+	} else if len(projects) > 0 {
+		out = append(out, checkHarborRights(ctx, client, projects[0], rights, command))
+	}
+	out = append(out, checkExpiry(ctx, client, rights, command)...)
+	if d.Config.Headquarters() {
+		out = append(out, d.checkProjects(ctx, client, projects, command))
+	}
+	return out
+}
+
+// checkHarborRights checks whether the account has its rights in a project.
+func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Project, rights []harbor.Right, command string) Check {
+	missing, err := client.Missing(ctx, p, rights)
+	if err != nil {
+		return Unknown(rightsInHarbor, "Harbor does not tell them: "+wording.Error(err))
+	}
+	var texts []string
+	for _, r := range missing {
+		texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
+	}
+	if len(texts) > 0 {
+		return Warn(rightsInHarbor, "the account lacks "+strings.Join(texts, ", "), asAdministrator+command)
+	}
+	for _, r := range rights {
+		if r.System {
+			texts = append(texts, r.String())
+		}
+	}
+	detail := "the account has all that the agent needs in project " + p.Name
+	if len(texts) > 0 {
+		detail += "; Harbor does not tell whether it also has " + strings.Join(texts, ", ")
+	}
+	return ok(rightsInHarbor, detail)
+}
+
+// checkExpiry warns before the robot account expires. rights are those that it can have in this Harbor.
+func checkExpiry(ctx context.Context, client *harbor.Client, rights []harbor.Right, command string) []Check {
+	const name = "registry: account in Harbor"
+	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
+		return []Check{ok(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
+			command+" --dry-run")}
+	}
+	robot, err := client.OwnRobot(ctx)
+	refusal := new(harbor.Error)
+	switch {
+	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
+		return []Check{Warn(name, "it lacks the right robot list, so the agent can't warn before it expires", asAdministrator+command)}
+	case err != nil:
+		return []Check{Unknown(name, "Harbor does not tell when it expires: "+wording.Error(err))}
+	case robot == nil:
+		return nil
+	case robot.Expiry().IsZero():
+		return []Check{ok(name, robot.Name+" does not expire")}
+	}
+	detail := robot.Name + " expires on " + robot.Expiry().Format(time.DateOnly)
+	if robot.ExpiresSoon() {
+		return []Check{Warn(name, detail+"; then this site receives and publishes nothing",
+			"extend it in Harbor, or let it never expire: "+asAdministrator+command)}
+	}
+	return []Check{ok(name, detail)}
+}
+
+// checkProjects checks whether each project has a webhook, and whether Harbor reaches this agent.
+func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, projects []harbor.Project, command string) Check {
+	const name = webhooksOfProjects
+	const lacks = "pushes are found only by the sweep"
+	fix := asAdministrator + command
+	if len(projects) == 0 {
+		return Unknown(name, "Harbor shows the agent no project")
+	}
+	if d.Config.Webhook.URL != "" {
+		if err := d.Webhooks.Ensure(ctx, true); err != nil {
+			return Warn(name, "the agent can't give all projects a webhook, so "+lacks+": "+wording.Error(err), fix)
+		}
+		arrives, untested := d.webhookArrives(ctx)
+		switch {
+		case untested != "":
+			return ok(name, fmt.Sprintf("each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s", d.Config.Webhook.URL, untested))
+		case !arrives:
+			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+lacks,
+				"let Harbor's containers reach that address, or set another one with: "+d.Explainer.HarborSetup(true)+" --webhook ADDRESS")
+		}
+		return ok(name, "each project reports its pushes to "+d.Config.Webhook.URL)
+	}
+	without, err := client.WithoutWebhook(ctx, projects)
+	switch {
+	case err != nil:
+		return Warn(name, "the account may not see whether each project has one", fix)
+	case len(without) > 0:
+		return Warn(name, fmt.Sprintf("missing in %s, so %s", phrase.List(without, 10), lacks), fix)
+	}
+	return ok(name, "each project has one")
+}
+
+// webhookArrives reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for
+// that one. If it can't push, untested says why: another check reports that, as it does a refused webhook.
+func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested string) {
+	began, hooks := time.Now(), d.Notifications
+	if hooks.AcceptedSince(began.Add(-hookRecent)) {
+		return true, ""
+	}
+	if d.Desired.Shadows(registry.ScratchRepository) {
+		return false, "the agent pushes nothing in shadow mode"
+	}
+	tag, manifest := history.MarkerTag(d.Config.Site), local.OwnManifest("io.fanout.doctor", d.Config.Site)
+	if d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, tag, manifest) != nil {
+		return false, "the agent's test push failed"
+	}
+	wait, cancel := context.WithTimeout(ctx, cmp.Or(d.HookWait, HookWait))
+	defer cancel()
+	arrives = hooks.Arrive(wait, began) || hooks.Refusal().Count > 0
+	// If this fails, the tag stays until the next doctor, as the check of rights reports.
+	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), registry.ScratchRepository, tag)
+	return arrives, ""
+}

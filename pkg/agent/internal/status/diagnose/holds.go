@@ -1,0 +1,62 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// checkHolds checks where this site keeps held content.
+func (d *Doctor) checkHolds(ctx context.Context) Check {
+	const name = "holds"
+	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
+	meaning := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
+	repo := d.Registry.Store.Name(registry.HeldRepository)
+	switch {
+	case d.Desired.Shadows(registry.HeldRepository):
+		return ok(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
+	case !d.Desired.MayHoldPrivately():
+		return ok(name, "until all members of the group are upgraded, "+tags+", and staged content can be pulled")
+	}
+	err := d.Registry.TryPrivateHolds(ctx)
+	if err == nil {
+		err = d.Registry.OverQuota()
+	}
+	if d.Desired.StagesPrivately() && !local.NeverPrivate(err) {
+		meaning = ". So staged content does not arrive, rollouts fail here, and other " + tags
+	}
+	var refusal *registry.Error
+	switch {
+	case errors.Is(err, registry.ErrQuota):
+		t := d.Explainer.Explain(catalog.Ref{Repository: registry.HeldRepository}, err)
+		return Warn(name, t.GetSummary()+meaning, t.GetMend()).with(err)
+	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
+		// Before Harbor 2.8 no account may. Otherwise the check of rights asks for it.
+		text := "the account may not see whether the project of " + repo + " is private" + meaning
+		if d.Desired.StagesPrivately() {
+			return Warn(name, text, "let the account read that project, or remove holds.staged and restart the agent")
+		}
+		return ok(name, text)
+	case errors.Is(err, local.ErrPublic):
+		return Warn(name, "the project of "+repo+" is public"+meaning, "make the project "+
+			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
+	case errors.Is(err, local.ErrNoMount):
+		return Warn(name, err.Error()+meaning, "enable cross-repository mounts, if the registry has them; "+
+			"else let retention rules keep these tags without counting them")
+	case err != nil:
+		return Warn(name, d.Explainer.Summarize(err)+meaning,
+			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").with(err)
+	case !d.Desired.StagesPrivately():
+		return ok(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
+			"* in its own repository and can be pulled, since holds.staged is not private")
+	}
+	if left, _ := d.Registry.HoldsInRepositories(); len(left) > 0 {
+		return ok(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
+			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")
+	}
+	return ok(name, "held and staged content is in "+repo)
+}

@@ -1,0 +1,72 @@
+package diagnose
+
+import (
+	"context"
+	"net"
+
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+)
+
+// checkPorts checks whether the addresses that this site advertises lead to an agent, and whether the raft ports of the
+// other members can be reached. A firewall may block the raft port of an agent that can be reached otherwise.
+func (d *Doctor) checkPorts(ctx context.Context) []Check {
+	type port struct {
+		name, fix string
+		failure   func(name, detail, fix string) Check
+		connect   func(context.Context) error
+	}
+	var ports []port
+	own := func(key, addr string, connect func(context.Context) error) {
+		// An address such as 0.0.0.0 leads each agent back to itself, so a connection to it proves nothing.
+		if addr != "" && !wildcard(addr) {
+			ports = append(ports, port{key + " " + addr,
+				"set " + key + " to an address at which other agents reach this machine, " +
+					"or open that port; they may reach it even if this machine does not", Warn, connect})
+		}
+	}
+	fabric, raft := d.Config.Fabric.Advertise, d.Config.Raft.Advertise
+	own("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
+	own("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
+	for _, s := range d.Node.Servers() {
+		if s.Site != d.Config.Site { // without them nothing is decided
+			ports = append(ports, port{"raft port of " + s.Site, d.FixUnreachable(s.Site), Fail,
+				func(ctx context.Context) error { return d.dial(ctx, s.Addr) }})
+		}
+	}
+	return inParallel(len(ports), func(i int) Check {
+		p := ports[i]
+		if err := p.connect(ctx); err != nil {
+			return p.failure(p.name, "it can't be reached from here ("+wording.Of(err)+")", p.fix)
+		}
+		return ok(p.name, "it can be reached from here")
+	})
+}
+
+// wildcard reports whether an address stands for all addresses of a machine, like 0.0.0.0:7400.
+func wildcard(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	return net.ParseIP(host).IsUnspecified()
+}
+
+// dial opens a connection to an address, and closes it.
+func (d *Doctor) dial(ctx context.Context, addr string) error {
+	conn, err := d.Env.DialWithin(doctorTimeout)(ctx, "tcp", addr)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// askHealth asks the agent at a fabric address for its health, whatever that is.
+func (d *Doctor) askHealth(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	conn, err := d.Peers.Conn(ctx, addr)
+	if err != nil {
+		return err
+	}
+	_, err = healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
+	return err
+}

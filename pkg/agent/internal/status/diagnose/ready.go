@@ -1,0 +1,138 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// readyTimeout bounds the checks of readiness. The root waits a little longer for them.
+const readyTimeout = 8 * time.Second
+
+// Readiness checks whether this site could receive some content now.
+func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.ReadyResponse {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	r := &adminv1.ReadyResponse{Site: d.Config.Site, Group: d.Config.Group}
+	if d.Registry == nil {
+		return r // a witness receives nothing
+	}
+	r.Rate = d.LinkRate()
+	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
+	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
+	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}
+	if d.Config.Registry.Type == "embedded" {
+		checks = append(checks, d.registrySpace(needs))
+	}
+	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
+		checks = append(checks, d.quotas(ctx, needs)...)
+	}
+	for _, c := range checks {
+		r.Checks = append(r.Checks, c.Message())
+	}
+	return r
+}
+
+// RegistryAnswers asks the registry itself, whatever its last check found.
+func (d *Doctor) RegistryAnswers(ctx context.Context) Check {
+	begin := time.Now()
+	err := d.Registry.Ping(ctx)
+	if err == nil {
+		return ok("registry", "it answered in "+time.Since(begin).Round(time.Millisecond).String())
+	}
+	return d.registryFailed("registry", err, fixLogin)
+}
+
+// spoolSpace checks whether the largest blob fits on the disk of the spool. A blob that is larger than the spool passes
+// through it in parts.
+func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
+	const name = "spool"
+	largest := int64(0)
+	for _, n := range needs {
+		if n.GetBytes() > 0 {
+			largest = max(largest, n.GetLargest())
+		}
+	}
+	used, limit := d.Spool.Usage()
+	if largest > limit {
+		largest = d.Spool.WindowRoom(largest)
+	}
+	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
+	if !known {
+		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
+	}
+	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
+		phrase.Bytes(used))
+	if left+used < largest+local.MinFreeSpace { // content in the spool is removed when space is needed
+		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
+			"free space on the disk of "+d.Config.DataDir)
+	}
+	return ok(name, text)
+}
+
+// registrySpace checks whether the content fits on the disk of the embedded registry.
+func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
+	const name = "registry's disk"
+	want := int64(0)
+	for _, n := range needs {
+		want += n.GetBytes()
+	}
+	dir := d.Config.Registry.Data
+	left, known := local.FreeSpace(d.Env, dir)
+	if !known {
+		return Unknown(name, "the free space of "+dir+" can't be determined")
+	}
+	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
+	if want > 0 && left < want+local.MinFreeSpace {
+		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(want)),
+			"free space on the disk of "+dir+": at least "+phrase.Bytes(want+local.MinFreeSpace)+" are needed")
+	}
+	return ok(name, text)
+}
+
+// quotas checks whether the content fits into the quotas of Harbor's projects.
+func (d *Doctor) quotas(ctx context.Context, needs []*adminv1.Need) []Check {
+	want, in := map[string]int64{}, map[string]string{}
+	for _, n := range needs {
+		project := d.Explainer.ProjectHere(n.GetRepository())
+		want[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
+		in[project] = n.GetRepository()
+	}
+	projects := slices.Sorted(maps.Keys(want))
+	return inParallel(len(projects), func(i int) Check {
+		return d.quota(ctx, projects[i], in[projects[i]],
+			want[projects[i]])
+	})
+}
+
+// quota checks the quota of a project. repo is one of its repositories.
+func (d *Doctor) quota(ctx context.Context, project, repo string, want int64) Check {
+	name := "quota of project " + project
+	q, err := d.Registry.Quota(ctx, repo)
+	switch {
+	case errors.Is(err, registry.ErrNotFound):
+		return Unknown(name, "the project does not exist yet; it is created with Harbor's default quota when content arrives")
+	case errors.Is(err, registry.ErrDenied), errors.Is(err, registry.ErrUnauthorized):
+		return Unknown(name, "this account may not read it; docs/install.md#harbor describes the right for it")
+	case err != nil:
+		return Unknown(name, d.Explainer.Summarize(err))
+	case q.Limit < 0:
+		return ok(name, phrase.Bytes(q.Used)+" are used; there is no limit")
+	}
+	text := fmt.Sprintf("%s of %s are used", phrase.Bytes(q.Used), phrase.Bytes(q.Limit))
+	if want > q.Limit-q.Used {
+		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, phrase.Bytes(want)),
+			"raise the quota to "+phrase.Bytes(q.Used+want)+", or delete what is not needed there")
+	}
+	return ok(name, text)
+}

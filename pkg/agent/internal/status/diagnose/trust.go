@@ -1,0 +1,44 @@
+package diagnose
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// keysEndSoon is how long before the end of the signing keys people are warned: a new list needs the offline root key.
+const keysEndSoon = 60 * 24 * time.Hour
+
+// checkTrust checks the keys for signed records, if they are configured.
+func (d *Doctor) checkTrust(now time.Time) []Check {
+	if d.Config.Trust.Root == "" {
+		return nil
+	}
+	if why := d.Node.Withheld(); why != "" {
+		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
+	}
+	return []Check{judgeTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
+}
+
+// judgeTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
+func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
+	const name, renew = "signed records", "run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters"
+	left := st.Ends.Sub(now)
+	detail := fmt.Sprintf("version %d of the signing keys is valid until %s", st.Version, st.Ends.UTC().Format(time.DateOnly))
+	switch {
+	case st.Err != nil:
+		return Warn(name, wording.Error(st.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
+			"the same file everywhere")
+	case keyless:
+		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
+	case st.Version == 0:
+		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
+	case left <= 0:
+		return Fail(name, "the signing keys ended on "+st.Ends.UTC().Format(time.DateOnly), renew)
+	case left < keysEndSoon:
+		return Warn(name, detail, renew)
+	}
+	return ok(name, detail)
+}

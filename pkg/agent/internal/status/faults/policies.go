@@ -1,0 +1,163 @@
+package faults
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Policies is a list of policies with its faults. It does not change.
+type Policies struct {
+	list   []*catalogv1.Policy
+	faults []policyFault
+}
+
+// policyFault is a part of a policy that never applies.
+type policyFault struct {
+	policy int      // index in the list
+	meant  []string // patterns of the repositories that it was probably meant for
+	hidden bool     // earlier policies take them; otherwise no repository can match
+	text   string
+}
+
+// OfPolicies finds the faults of a list of policies.
+func OfPolicies(list []*catalogv1.Policy) *Policies {
+	ps := &Policies{list: list}
+	var earlier pattern.List
+	for i, p := range list {
+		var valid []string
+		for _, text := range p.GetRepositories() {
+			if err := pattern.Repositories.Check(text); err != nil {
+				ps.faults = append(ps.faults, policyFault{policy: i, meant: pattern.Repositories.Meant(text),
+					text: fmt.Sprintf("policy %s: %v", p.GetName(), err)})
+			} else {
+				valid = append(valid, text)
+			}
+		}
+		ps.findHidden(i, valid, &earlier)
+		for _, text := range valid {
+			earlier.Add(text, i)
+		}
+	}
+	return ps
+}
+
+// findHidden adds a fault if earlier policies take all repositories of a policy, or if they take all of one of its
+// patterns and guard them less. An exception before a wider policy is no fault.
+func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) {
+	p := ps.list[i]
+	var hidden, weakened []string
+	var by, byWeaker []int
+	all := true
+	for _, text := range patterns {
+		for _, one := range pattern.Alternatives(text) {
+			owners := earlier.Hiders(one)
+			all = all && owners != nil
+			if owners != nil {
+				hidden, by = append(hidden, one), append(by, owners...)
+			}
+			if slices.ContainsFunc(owners, func(j int) bool { return guardsMore(p, ps.list[j]) }) {
+				weakened, byWeaker = append(weakened, one), append(byWeaker, owners...)
+			}
+		}
+	}
+	if !all {
+		hidden, by = weakened, byWeaker
+	}
+	if len(hidden) == 0 {
+		return
+	}
+	slices.Sort(by)
+	var names []string
+	for _, j := range slices.Compact(by) {
+		names = append(names, ps.list[j].GetName())
+	}
+	hiders := "policy " + names[0] + " comes first and matches"
+	if len(names) > 1 {
+		hiders = "policies " + few(names) + " come first and match"
+	}
+	ps.faults = append(ps.faults, policyFault{policy: i, meant: hidden, hidden: true, text: fmt.Sprintf(
+		"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
+			"before %[4]s, and run fanoutctl policy apply --prune", p.GetName(), few(hidden), hiders, names[0])})
+}
+
+// few lists the first names.
+func few(names []string) string { return phrase.List(names, 5) }
+
+// guardsMore reports whether a policy stops something that another one allows. other may be nil.
+func guardsMore(p, other *catalogv1.Policy) bool {
+	limit, otherLimit := p.GetMaxFreeze().AsDuration(), other.GetMaxFreeze().AsDuration()
+	return stopsPushes(p, other) || stopsPromotions(p, other) || limit > 0 && (otherLimit == 0 || limit < otherLimit)
+}
+
+func stopsPushes(p, other *catalogv1.Policy) bool {
+	return p.GetDelivery() == catalog.DeliveryStaged && other.GetDelivery() != catalog.DeliveryStaged
+}
+
+func stopsPromotions(p, other *catalogv1.Policy) bool {
+	return p.GetApproval() != "" && other.GetApproval() == "" || p.GetRolledBack() != "" && other.GetRolledBack() == ""
+}
+
+// Are reports whether ps was made from an equal list of policies. ps may be nil.
+func (ps *Policies) Are(list []*catalogv1.Policy) bool {
+	return ps != nil && slices.EqualFunc(ps.list, list, func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) })
+}
+
+// Faults returns all faults.
+func (ps *Policies) Faults() (out []string) {
+	for _, f := range ps.faults {
+		out = append(out, f.text)
+	}
+	return out
+}
+
+// CausedBy returns the faults for which a change is refused: those of the policies that it applies, and those that it
+// causes in others. Faults that were there before do not count, so they can be corrected one at a time.
+func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
+	for _, f := range ps.faults {
+		name := ps.list[f.policy].GetName()
+		old := slices.ContainsFunc(before.faults, func(b policyFault) bool {
+			return before.list[b.policy].GetName() == name && b.hidden == f.hidden &&
+				!slices.ContainsFunc(f.meant, func(p string) bool { return !slices.Contains(b.meant, p) })
+		})
+		if len(applied) > 0 && !old || slices.Contains(applied, ps.list[f.policy]) {
+			out = append(out, f.text)
+		}
+	}
+	return out
+}
+
+// StopsPush returns the fault that makes a push to a repository wait, or "". A push waits if it would
+// reach all groups at once, although a faulty policy was probably meant to stage it.
+func (ps *Policies) StopsPush(repository string) string { return ps.stops(repository, stopsPushes) }
+
+// StopsPromotion is StopsPush for a promotion that a faulty policy was probably meant to restrict.
+func (ps *Policies) StopsPromotion(repository string) string {
+	return ps.stops(repository, stopsPromotions)
+}
+
+func (ps *Policies) stops(repository string, more func(p, other *catalogv1.Policy) bool) string {
+	for _, f := range ps.faults {
+		if !catalog.MatchPatterns(f.meant, nil, repository) {
+			continue
+		}
+		var applies *catalogv1.Policy
+		first := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
+			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
+		})
+		if first >= 0 {
+			applies = ps.list[first]
+		}
+		exception := !f.hidden && first >= 0 && first < f.policy // it would also apply after the correction
+		if !exception && more(ps.list[f.policy], applies) {
+			return f.text
+		}
+	}
+	return ""
+}

@@ -1,0 +1,43 @@
+package overview
+
+import (
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Pending returns those of some refs that are still pending at a site, or nil if the site is not known.
+func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResponse {
+	view := o.Node.Health(refs...)
+	h := FindSite(view, site)
+	if h == nil {
+		return nil
+	}
+	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.Now(),
+		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
+	for _, ref := range refs {
+		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
+		switch rec, ok := o.Node.Catalog().Get(ref); {
+		case ok:
+			at = o.SiteRef(view, h, ref, rec)
+		case tree.Unpublished(pending): // a first push has no record yet
+			status.FillReported(at, pending)
+		default:
+			continue
+		}
+		if states.Of(at) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
+			status.FillReported(at, pending)
+		}
+		if s := states.Of(at); s.Missing() && s != states.Expired || pending.GetReferrers() {
+			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
+				Trouble: pending.GetTrouble()})
+		}
+	}
+	return out
+}

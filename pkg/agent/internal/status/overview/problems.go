@@ -1,0 +1,136 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// ReportExpected reports whether a site or group has not reported yet to a root that was just elected. state and
+// lastContact are those of its health.
+func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
+	return states.Site(state) == states.SiteUnknown && lastContact == nil
+}
+
+// NoReport is the problem of a site or group that has never reported to the present root. expected is ReportExpected,
+// and fix what a person does otherwise.
+func NoReport(who string, expected bool, fix string) *treev1.Trouble {
+	if expected {
+		return causes.New(causes.CauseUnheard, who+" has not reported to the new root yet", "ask again in a minute")
+	}
+	return causes.New(causes.CauseUnheard, who+" does not answer", fix)
+}
+
+// Unreachable is the problem of a site that does not answer.
+func Unreachable(site string) *treev1.Trouble {
+	return causes.New(causes.CauseUnreachable, site+" is unreachable",
+		"start the agent of "+site+", or fix the network to it")
+}
+
+// UnreachableSite is Unreachable for a site that may have reported why its agent stopped.
+func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
+	t := Unreachable(h.GetSite())
+	if tree.Diverged(h) {
+		t.Cause = causes.CauseStateDiffers
+		t.Mend = "the state of " + h.GetSite() + " differs from that of the other members: " +
+			"move 'raft' and 'store' out of its dataDir, and start its agent again"
+	}
+	return t
+}
+
+// Away is the problem of a site that does not answer. The others may refuse it, though its agent runs.
+func (o *Overview) Away(h *treev1.SiteHealth) *treev1.Trouble {
+	if t := refused(h, o.Node.Catalog().Access(), time.Now()); t != nil {
+		return t
+	}
+	return UnreachableSite(h)
+}
+
+// Refused returns why the others refuse a site, though its agent may run; nil: no reason is known.
+func (o *Overview) Refused(site string) *treev1.Trouble {
+	h := o.Node.SiteHealth(site)
+	if h == nil { // only the root knows more
+		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
+	}
+	return refused(h, o.Node.Catalog().Access(), time.Now())
+}
+
+// revocationTakes is how long a site may still have contact after its certificate was revoked. A later contact was with
+// a new certificate.
+const revocationTakes = time.Minute
+
+// refused is Refused for a site that does not answer, by what is known of its certificate.
+func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
+	site := h.GetSite()
+	for _, r := range table.GetRevocations() {
+		if r.GetId() != (identity.ID{Group: h.GetGroup(), Site: site}).String() ||
+			h.GetLastContact().AsTime().After(r.GetAt().AsTime().Add(revocationTakes)) {
+			continue
+		}
+		return causes.New(causes.CauseRevoked, fmt.Sprintf("the certificate of %s was revoked by %s at %s", site, r.GetBy(),
+			FormatTime(r.GetAt())), FixRevoked(h.GetGroup(), site))
+	}
+	if end := h.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !h.GetCertificateRenews() {
+		return causes.New(causes.CauseEnded, fmt.Sprintf("the certificate of %s ended at %s", site, FormatTime(end)),
+			fmt.Sprintf("issue a new certificate for %s, and put it into the file of tls.cert there; then start its agent if "+
+				"it does not run", site))
+	}
+	return nil
+}
+
+// FixRevoked returns what brings back a site whose certificate was revoked.
+func FixRevoked(group, site string) string {
+	return fmt.Sprintf("at headquarters, run fanoutctl token create --group %s --site %s, and let the site join again with "+
+		"it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
+}
+
+// OnlySource is the problem of content that only one site has, which does not answer.
+func OnlySource(site string) *treev1.Trouble {
+	t := Unreachable(site)
+	t.Cause, t.Summary = causes.CauseOnlySource, site+" has it and does not answer"
+	return t
+}
+
+// IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
+func IsSourceProblem(t *treev1.Trouble) bool {
+	return slices.Contains([]string{
+		causes.CauseOnlySource, "no-parent", "no-fellow", "content-nowhere", "sources-unreachable", "content-altered",
+	}, t.GetCause())
+}
+
+// NoPlatform explains why a site that has an index has none of its platforms. It returns nil if the site has one, or if
+// the index can't be read. The site counts as delivered all the same, since nothing is left to do.
+func NoPlatform(site string, wants registry.PlatformSelector, index func() (store.Manifest, error)) *treev1.Trouble {
+	if wants.All() {
+		return nil
+	}
+	m, err := index()
+	if err != nil || !wants.SelectsNone(m.Content) {
+		return nil
+	}
+	platforms := strings.Join(strings.Fields(wants.String()), ", ")
+	return causes.New(causes.CauseNoPlatform, fmt.Sprintf(
+		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), "")
+}
+
+// noPlatformAt is NoPlatform for another site.
+func (o *Overview) noPlatformAt(h *treev1.SiteHealth, digest string) *treev1.Trouble {
+	wants, err := registry.ParsePlatforms(h.GetPlatforms())
+	if err != nil || digest == "" {
+		return nil
+	}
+	return NoPlatform(h.GetSite(), wants, func() (store.Manifest, error) { return o.Manifest(digest) })
+}

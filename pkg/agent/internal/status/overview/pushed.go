@@ -1,0 +1,174 @@
+package overview
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/trust"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+const (
+	// publishWait bounds the wait for pushes that were found in a registry to be published.
+	publishWait = 3 * time.Second
+	// maxNewTags bounds the tags of one repository that the catalog does not have and that a registry is asked for, and
+	// maxKnownTags those that it has, the newest first.
+	maxNewTags   = 100
+	maxKnownTags = 20
+)
+
+// Find returns the record of a ref. If there is none, it is FindNewest.
+func (o *Overview) Find(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, error) {
+	if rec, ok := o.Node.Catalog().Get(ref); ok {
+		return rec, nil
+	}
+	rec, _, err := o.FindNewest(ctx, ref)
+	return rec, err
+}
+
+// FindNewest returns the record of a ref, after headquarters has asked its registries: one that sends no notifications may
+// have a new push. Its agent then publishes it at once, and not only after the next sweep. note names a push that is not
+// published yet; the error explains why there is no record.
+func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, note string, err error) {
+	before := o.Node.Catalog()
+	shown := o.shownAtHeadquarters(ctx, ref)
+	for _, r := range shown {
+		if o.isPush(before, r) {
+			o.awaitPublished(ctx, before, []catalog.Ref{ref})
+			break
+		}
+	}
+	now := o.Node.Catalog()
+	rec, ok := now.Get(ref)
+	if !ok {
+		return nil, "", o.unknownRef(o.Node.Health(), ref, shown)
+	}
+	for site, r := range shown {
+		if o.isPush(now, r) && o.whyNotInCatalog(ref) == "" {
+			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
+		}
+	}
+	return rec, note, nil
+}
+
+// FindPushes makes headquarters ask its registries for new pushes to a repository, and waits until they are published.
+func (o *Overview) FindPushes(ctx context.Context, repository string) {
+	before, sites := o.Node.Catalog(), o.askedForPushes()
+	found := make([][]trust.Receipt, len(sites))
+	var all sync.WaitGroup
+	asking, cancel := context.WithTimeout(ctx, siteTimeout)
+	defer cancel()
+	for i, h := range sites {
+		if !o.shown.limit.Allow() {
+			break
+		}
+		all.Go(func() { found[i], _ = o.askShown(asking, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
+	}
+	all.Wait()
+	var refs []catalog.Ref
+	for _, r := range slices.Concat(found...) {
+		if ref, err := catalog.ParseRef(r.Ref); err == nil && ref.Repository == repository && o.isPush(before, r) {
+			refs = append(refs, ref)
+		}
+	}
+	o.awaitPublished(ctx, before, refs)
+}
+
+// isPush reports whether a registry of headquarters shows something new, and not what its agent delivered before.
+func (o *Overview) isPush(known *catalog.Snapshot, r trust.Receipt) bool {
+	ref, err := catalog.ParseRef(r.Ref)
+	rec, _ := known.Get(ref)
+	return err == nil && r.Shown != "" && !r.Accepted && r.Shown != catalog.ShownBy(rec, o.Config.Group) &&
+		(r.Shown != r.Digest || r.Revision >= rec.GetRevision())
+}
+
+// awaitPublished waits until refs have newer records than before, or it is known why they have none.
+func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot, refs []catalog.Ref) {
+	changed, stop := o.Node.Watch()
+	defer stop()
+	reported, stopReports := o.Node.WatchHealth()
+	defer stopReports()
+	ctx, cancel := context.WithTimeout(ctx, publishWait)
+	defer cancel()
+	isOpen := func(ref catalog.Ref) bool {
+		was, _ := before.Get(ref)
+		now, _ := o.Node.Catalog().Get(ref)
+		return now.GetRevision() == was.GetRevision() && o.whyNotInCatalog(ref) == ""
+	}
+	for ctx.Err() == nil && slices.ContainsFunc(refs, isOpen) {
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-reported:
+		}
+	}
+}
+
+// askedForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
+func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
+	if !o.Config.Headquarters() || o.WhyNoRoot() != "" {
+		return nil
+	}
+	for _, h := range o.Node.Health().Sites {
+		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && !IsSilent(h) {
+			sites = append(sites, h)
+		}
+	}
+	return sites
+}
+
+// shownAtHeadquarters asks the sites of headquarters what their registries show for a ref now. It returns the answers by
+// site, without those of sites that can't be asked. An agent whose registry has something new compares it at once.
+func (o *Overview) shownAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
+	var questions []question
+	for _, h := range o.askedForPushes() {
+		// No registry shows this digest, so that the reply is soon out of date: the push may come now.
+		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref.String(), digest: "pushed"})
+	}
+	out := map[string]trust.Receipt{}
+	for q, receipt := range o.shown.get(ctx, questions, false) {
+		if receipt.Asked {
+			out[q.site] = receipt
+		}
+	}
+	return out
+}
+
+// tagsToAsk returns refs of a repository at which this site's registry may have a new push: those that the catalog does not
+// have, and the newest ones that it has.
+func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []catalog.Ref, err error) {
+	if !o.Config.Headquarters() || o.Registry == nil {
+		return nil, nil
+	}
+	snap := o.Node.Catalog()
+	for tag, err := range o.Registry.Tags(ctx, repository) {
+		if errors.Is(err, registry.ErrNotFound) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		ref := catalog.Ref{Repository: repository, Tag: tag}
+		rec, _ := snap.Get(ref)
+		_, fallback := registry.IsFallbackTag(tag)
+		if catalog.TagDigest(rec) == "" && !fallback && !registry.IsHoldTag(tag) && catalog.PinnedDigest(tag) == "" && o.History.DescribeExisting(ref) == "" {
+			refs = append(refs, ref)
+		}
+	}
+	refs = refs[max(0, len(refs)-maxNewTags):] // lists are sorted, so the last ones are often the newest
+	known := Newest(snap.Repository(repository))
+	for _, rec := range known[:min(len(known), maxKnownTags)] {
+		if ref := catalog.RefOf(rec); !slices.Contains(refs, ref) {
+			refs = append(refs, ref)
+		}
+	}
+	return refs, nil
+}

@@ -1,0 +1,172 @@
+package overview
+
+import (
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Where returns the state of a ref at every site that this root knows.
+func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
+	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.Now(),
+		CutOff: o.CutOff(), NoRoot: o.WhyNoRoot()}
+	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
+	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
+		w.Held = newestRelease(rec)
+	}
+	view := o.Node.Health(ref)
+	w.Sites = o.siteRefs(view, ref, rec)
+	if o.Config.Headquarters() && len(rec.GetReleases()) > 0 {
+		back := o.NewestBack(rec)
+		for _, s := range w.Sites {
+			if t := causes.HeldFor(s.GetTrouble(), ref, back); t != s.GetTrouble() {
+				s.Reason, s.Trouble = t.GetSummary(), t
+			}
+		}
+	}
+	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
+	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
+	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
+	if until := catalog.PinnedUntil(rec); until != nil {
+		w.Notes = append(w.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
+	}
+	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
+		explainOnlySource(w.Sites, rec.GetOrigin())
+	}
+	return w
+}
+
+// NewestBack returns, at headquarters, the rollout after which the newest release of a record should not ship again; nil if there
+// is none.
+func (o *Overview) NewestBack(rec *catalogv1.Record) *catalogv1.Rollout {
+	if !o.Config.Headquarters() || len(rec.GetReleases()) == 0 {
+		return nil
+	}
+	return o.Node.Catalog().RolledBack(newestRelease(rec))
+}
+
+func newestRelease(rec *catalogv1.Record) string {
+	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
+}
+
+func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record) (refs []*adminv1.SiteRef) {
+	again := o.Again(rec)
+	for _, h := range view.Sites {
+		if h.GetRegistryType() != "none" {
+			refs = append(refs, o.siteRef(view, h, ref, rec, again))
+		}
+	}
+	return refs
+}
+
+// Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
+// once for all groups.
+func (o *Overview) Again(raw *catalogv1.Record) func() string {
+	return sync.OnceValue(func() string { return rollout.Again(o.Node.Catalog(), raw, o.Config.Group) })
+}
+
+// onlyAtOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
+// content.
+func onlyAtOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
+	answers := map[string]bool{}
+	for _, h := range sites {
+		answers[h.GetSite()] = !IsSilent(h)
+	}
+	known := false // else a person published it, or the site was removed
+	for _, s := range refs {
+		has := states.Of(s).HasContent()
+		if known = known || s.GetSite() == origin; has && answers[s.GetSite()] || s.GetSite() == origin &&
+			answers[origin] {
+			return false
+		}
+	}
+	return known
+}
+
+// explainOnlySource explains at each site that waits that only the site of the push has the content.
+func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
+	for _, s := range refs {
+		switch t := s.GetTrouble(); {
+		case s.GetSite() == origin:
+			s.Reason = "only this site is known to have the content, and it does not answer"
+		case states.Of(s).Missing() && (t == nil || IsSourceProblem(t)):
+			s.Reason = "only at " + origin + ", which does not answer"
+		default:
+			continue
+		}
+		s.Trouble = OnlySource(origin)
+	}
+}
+
+// OnlySite returns the only site that has the content of a ref, if that site does not answer. It is empty if there is
+// another, or if that is not known.
+func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
+	if rec == nil || catalog.Tombstone(rec) || o.WhyNoRoot() != "" {
+		return ""
+	}
+	view := o.Node.Health(ref)
+	if !onlyAtOrigin(o.siteRefs(view, ref, rec), view.Sites, rec.GetOrigin()) {
+		return ""
+	}
+	return rec.GetOrigin()
+}
+
+// SiteRef returns the state of a ref at a site, compared with what the site's group should show.
+func (o *Overview) SiteRef(
+	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
+) *adminv1.SiteRef {
+	return o.siteRef(view, h, ref, raw, o.Again(raw))
+}
+
+func (o *Overview) siteRef(
+	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() string,
+) *adminv1.SiteRef {
+	v := o.Fabric(view).At(h, ref, raw)
+	s := v.SiteRef()
+	s.Offline = status.Offline(h, time.Now())
+	switch {
+	case v.Pending.GetReferrers():
+		s.Reason = DescribePush(v.Pending)
+	case v.Cause == status.Silent && v.Pending != nil:
+		s.Trouble = o.Away(h)
+		s.Trouble.Summary = s.GetReason()
+	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != "":
+		o.addRelease(s, view, raw, again)
+	}
+	status.AddPurge(s, h, raw)
+	if states.Of(s) != states.Unsubscribed {
+		s.RegistryRef = naming.RefAt(h, ref)
+	}
+	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
+		s.Trouble = o.noPlatformAt(h, s.GetDigest())
+	}
+	return s
+}
+
+// addRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
+// rollout.Missed.
+func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() string) {
+	s.Held = newestRelease(raw)
+	snap := o.Node.Catalog()
+	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
+	if r == nil && !o.Config.Headquarters() {
+		return
+	}
+	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), view.Group(s.GetGroup()).GetLabels(), again); t != nil {
+		s.Reason, s.Trouble = here, t
+	}
+}

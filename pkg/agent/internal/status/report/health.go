@@ -1,0 +1,424 @@
+// Package report says how this site is: to its group in a health report, and to Prometheus in metrics. It only reads
+// the other parts.
+package report
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// reportEvery is the shortest time between two health reports.
+	reportEvery = 200 * time.Millisecond
+	// repeatAfter is the time after which a report is sent although it has not changed.
+	repeatAfter = 5 * time.Second
+	// diskInterval is the time between two measurements of the free space.
+	diskInterval = 10 * time.Second
+)
+
+// Node is this site's member of its group. *member.Member implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	ExpectsMore(received *catalogv1.Scope) bool
+	Roster() tree.Roster
+	Replayed() bool
+	Removed() bool
+	RemovedReason() string
+	Estranged() string
+	DiskTrouble() error
+	ReportLedger(*treev1.SiteHealth, *tree.Ledger)
+}
+
+// Fetcher knows what this site is fetching. *transfer.Fetcher implements it.
+type Fetcher interface {
+	Active() []transfer.Progress
+	Rate() int64
+}
+
+// Publisher is what a report asks of *publish.Publisher.
+type Publisher interface {
+	PolledAt() time.Time
+	HeldDeletions() int
+	ReportWebhooks(*treev1.SiteHealth)
+}
+
+// Health reports the state of this site to its group.
+type Health struct {
+	Version     string    // of the software
+	Incarnation string    // of the store
+	OpenSince   time.Time // since when everybody can push to the embedded registry; zero: a push needs a login
+	Config      *config.Config
+	Env         *env.Env
+	Identity    *identity.Source // nil without TLS
+	Node        Node
+	Fetcher     Fetcher
+	Publisher   Publisher
+	Desired     *desired.View
+	Refs        *refs.Table
+	Checks      *local.Checks
+	Existing    *history.Existing
+	Explainer   *causes.Explainer
+	Changed     wait.Notifier // set when the site has something new to report
+
+	// Comparing reports whether the registry may lack images that are not pending yet.
+	Comparing func() bool
+	// Faults returns the settings that can't do what their author meant.
+	Faults func() []faults.Fault
+	// Purges returns how far this site is with each purge.
+	Purges func() *treev1.PurgeReport
+	// Sending reports whether this site takes a share of the budget for the group's children.
+	Sending func() bool
+	// RenewalProblem returns why this site's certificate is not renewed, or "".
+	RenewalProblem func() string
+
+	started atomic.Bool
+
+	// Only Run uses the rest.
+	measured               time.Time
+	dataDisk, registryDisk *treev1.Disk
+	last                   sentReport
+	held                   details
+	ledger                 *tree.Ledger  // the pending refs as they are reported
+	tally                  Tally         // of the ledger
+	fetching               []catalog.Ref // those that may be reported with a blob
+}
+
+// sentReport is a report, with the catalog and the time at which it was sent.
+type sentReport struct {
+	health  *treev1.SiteHealth
+	catalog *catalog.Snapshot
+	at      time.Time
+}
+
+// Started reports whether this site has processed what it knew before it was started.
+func (r *Health) Started() bool { return r.started.Load() }
+
+// Run reports the state of this site to the group whenever it changes, until ctx ends.
+func (r *Health) Run(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	state, since := "", timestamppb.Now()
+	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
+	for {
+		began := time.Now()
+		// These come before the refs that they are about.
+		starting, comparing, received, deferred := r.starting(), r.Comparing(), r.Refs.Covers(), r.Refs.Deferred()
+		pending, revision := r.changes()
+		rate := r.rate()
+		if !r.Config.Headquarters() { // its reports cross no link
+			rate = r.held.hold(pending, rate)
+		}
+		snap, changed := r.Node.Catalog(), false
+		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
+			r.tally.replace(was, now)
+			changed = true
+		})
+		health := r.Describe(&r.tally, revision, starting)
+		health.Rate, health.Deferred = rate, deferred
+		if health.Received = received; states.OfSite(health) == states.Synced && r.Node.ExpectsMore(received) {
+			health.State, health.Reason = string(states.Behind), "the group subscribes to more repositories, and has not "+
+				"received all their records yet"
+		}
+		if comparing && states.OfSite(health) == states.Synced {
+			health.State, health.Reason = string(states.Syncing), "the registry is being compared with the catalog"
+		}
+		if health.GetState() != state {
+			state, since = health.GetState(), timestamppb.Now()
+		}
+		health.StateSince = since
+		r.addResources(health)
+		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
+			r.last = sentReport{health, snap, time.Now()}
+			r.Node.ReportLedger(health, r.ledger)
+		}
+		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many changes take time
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.Changed:
+		case <-tick.C:
+		}
+		if early := time.Until(next); early > 0 && !wait.Sleep(ctx, early) {
+			return
+		}
+	}
+}
+
+// inRollout reports whether a rollout may be waiting for a ref.
+func (r *Health) inRollout(p *treev1.PendingRef) bool {
+	rec, _ := r.Node.Catalog().Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+	return len(rec.GetReleases()) > 0
+}
+
+// rate returns the bytes a second at which this site receives content.
+func (r *Health) rate() int64 {
+	if len(r.Fetcher.Active()) == 0 {
+		return 0 // the fetcher's rate is a mean of the last seconds
+	}
+	return r.Fetcher.Rate()
+}
+
+// changes returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
+// that it waits for. Those refs are cloned, since others read them.
+func (r *Health) changes() (changes, uint64) {
+	transfers, before := source.Transfers(r.Fetcher.Active()), r.fetching
+	r.fetching = nil
+	for _, f := range transfers {
+		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
+	}
+	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
+	for i, ref := range r.fetching {
+		p := pending[ref]
+		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
+			continue
+		}
+		p = proto.CloneOf(p)
+		p.Blob = source.BlobProgress(transfers[i])
+		pending[ref] = p
+	}
+	return pending, revision
+}
+
+// starting reports whether this site has not yet processed what it knew before it was started. It never becomes true
+// again.
+func (r *Health) starting() bool {
+	if r.started.Load() {
+		return false
+	}
+	if !r.Node.Replayed() {
+		return true
+	}
+	snap := r.Node.Catalog() // after the log was read
+	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() && !r.Refs.HasDeferred() {
+		return true
+	}
+	r.started.Store(true)
+	return false
+}
+
+// Describe returns the state of this site, given its pending refs.
+func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
+	state := r.Checks.State()
+	h := &treev1.SiteHealth{
+		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
+		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.rate(),
+		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
+		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: wording.Timestamp(r.OpenSince),
+		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: wording.Timestamp(r.Existing.Since()),
+		Platforms: strings.Fields(r.Desired.Platforms.String()),
+		Compared:  wording.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
+	}
+	if state.Err != nil {
+		h.RegistryFailingSince = wording.Timestamp(state.Since)
+	}
+	h.Purges, h.Sending = r.Purges(), r.Sending()
+	r.Publisher.ReportWebhooks(h)
+	AddNames(h, r.Config)
+	for _, f := range r.Faults() {
+		h.Faults = append(h.Faults, f.Text)
+	}
+	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
+	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
+	if !r.setSiteProblem(h, state.Err) && !r.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
+		r.setProgress(h, pending)
+	}
+	return h
+}
+
+// addResources adds the disks and the certificate to a report.
+func (r *Health) addResources(h *treev1.SiteHealth) {
+	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
+		r.measured, r.dataDisk = now, steadyDisk(r.dataDisk, local.DiskOf(r.Env, r.Config.DataDir))
+		if r.Config.Registry.Type == "embedded" {
+			r.registryDisk = steadyDisk(r.registryDisk, local.DiskOf(r.Env, r.Config.Registry.Data))
+		}
+	}
+	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
+	if r.Identity != nil {
+		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
+		h.CertificateRenews = r.Config.TLS.Renew && r.RenewalProblem() == ""
+	}
+}
+
+// steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is a
+// hundredth of the disk. Otherwise a disk at the edge of a step would be reported again and again.
+func steadyDisk(told, now *treev1.Disk) *treev1.Disk {
+	if more := now.GetFree() - told.GetFree(); now.GetTotal() == told.GetTotal() && told.GetFree() > 0 &&
+		more > 0 && more < now.GetTotal()/100 {
+		return told
+	}
+	return now
+}
+
+// AddNames adds registry.names to a report.
+func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
+	for _, r := range cfg.Registry.Names.List() {
+		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
+	}
+}
+
+// setSiteProblem sets the state if something is wrong with the site as a whole.
+func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
+	diskErr := r.Node.DiskTrouble()
+	h.State = string(states.Degraded)
+	switch {
+	case r.Node.Removed():
+		h.Reason = r.Node.RemovedReason()
+	case r.Node.Estranged() != "":
+		h.Reason = r.Node.Estranged()
+	case r.Config.Witness() && diskErr == nil:
+		h.State = string(states.Witness)
+	case regErr != nil:
+		h.Trouble = r.Explainer.ExplainWithError(regErr)
+		h.Reason = h.GetTrouble().GetSummary()
+		if e := new(registry.Error); errors.As(regErr, &e) && !e.NextLogin.IsZero() {
+			h.Reason += "; next try at " + clock(e.NextLogin)
+		} else {
+			h.Reason += "; asked again every second"
+		}
+	case diskErr != nil:
+		h.Trouble = r.Explainer.ExplainWithError(diskErr)
+		h.Reason = "raft log: " + r.Explainer.Summarize(diskErr) + "; written again every second"
+	case !h.GetStarting() && setup.IgnoresTags(r.Config, r.Desired) != "":
+		h.Reason = "subscribe.tags is set, but the agent of " + setup.IgnoresTags(r.Config, r.Desired) +
+			" is too old for it, so the group may get all tags; upgrade that agent"
+	case !h.GetStarting() && r.Desired.SubscriptionLoss() != nil:
+		h.Trouble = causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
+		h.Reason = h.GetTrouble().GetSummary()
+	case !h.GetStarting() && setup.DifferentSetting(r.Config, r.Desired) != "":
+		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(r.Config, r.Desired) +
+			"; set it to the same at all members, and restart them"
+	default:
+		return false
+	}
+	return true
+}
+
+// setPendingProblem sets the state if refs fail, or if something waits for a decision.
+func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepErr error, nextSweep time.Time) bool {
+	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool {
+		return p.GetTrouble() != nil && p.GetState() != view.PurgeKept // a site must keep what a published tag needs
+	})
+	h.State = string(states.Degraded)
+	switch {
+	case purge >= 0:
+		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
+		h.Reason = "a purged image is still here: " + h.GetTrouble().GetSummary()
+	case pending.failed.Len() > 0:
+		id, p, _ := pending.failed.Min()
+		h.Reason, h.Trouble = describeFailure(id, p, pending.failed.Len()), causes.PendingProblem(p)
+	case pending.refused.Len() > 0:
+		id, p, _ := pending.refused.Min()
+		h.Reason, h.Trouble = publish.DescribeUnpublished(id, p, pending.refused.Len()), causes.PendingProblem(p)
+	case sweepErr != nil:
+		h.Reason = "sweep: " + r.Explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
+		h.Trouble = r.Explainer.ExplainWithError(sweepErr)
+	case h.GetStarting(): // the catalog may be out of date
+		return false
+	case r.Publisher.HeldDeletions() > 0:
+		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list' and publish.deleteLimit",
+			r.Publisher.HeldDeletions())
+	case r.lostPushes() > 0:
+		h.State, h.Reason = string(states.Conflict), describeLost(r.lostPushes())
+	default:
+		return false
+	}
+	return true
+}
+
+// setProgress sets the state if nothing is wrong.
+func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
+	head := r.Node.Roster().Head
+	switch {
+	case h.GetStarting():
+		h.State, h.Reason = string(states.SiteUnknown), "the agent has just started, and reads the log of its group"
+	case pending.todo > 0:
+		h.State, h.Reason = string(states.Syncing), fmt.Sprintf("refs to deliver: %d", pending.todo)
+		if _, p, ok := pending.forbidden.Min(); ok {
+			h.Reason, h.Trouble = h.GetReason()+"; "+causes.Reason(p), p.GetTrouble()
+		}
+	case pending.publishing.Len() > 0:
+		id, p, _ := pending.publishing.Min()
+		h.State, h.Reason = string(states.Syncing), publish.DescribeUnpublished(id, p, pending.publishing.Len())
+	case pending.drifted.Len() > 0:
+		id, p, _ := pending.drifted.Min()
+		h.State, h.Reason, h.Trouble = string(states.Degraded), describeDrift(id, p, pending.drifted.Len()), causes.PendingProblem(p)
+	case h.GetRevision() < head:
+		h.State, h.Reason = string(states.Behind), phrase.Count(head-h.GetRevision(), "revision")+" behind"
+	default:
+		h.State = string(states.Synced)
+	}
+}
+
+// describeFailure describes the first of the refs that fail.
+func describeFailure(first string, p *treev1.PendingRef, n int) string {
+	text := first + ": " + causes.Reason(p)
+	if p.GetNextAttempt() != nil {
+		text += "; next attempt at " + clock(p.GetNextAttempt().AsTime())
+	} else if states.Of(p) == states.Delivering {
+		text += "; tried again now"
+	}
+	if n > 1 {
+		text += fmt.Sprintf("; %d more fail", n-1)
+	}
+	return text
+}
+
+func describeDrift(first string, p *treev1.PendingRef, n int) string {
+	if n == 1 {
+		return first + " differs: " + causes.Reason(p)
+	}
+	return phrase.Count(n, "ref") + " differ, such as " + first + ": " + causes.Reason(p)
+}
+
+// lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
+func (r *Health) lostPushes() (n int) {
+	for c := range r.Node.Catalog().AllConflicts() {
+		if c.GetSite() == r.Config.Site {
+			n++
+		}
+	}
+	return n
+}
+
+func describeLost(n int) string {
+	if n == 1 {
+		return "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'"
+	}
+	return phrase.Count(n, "push", "pushes") + " here lost conflicts that are not resolved: see 'fanoutctl conflicts'"
+}
+
+func clock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }
