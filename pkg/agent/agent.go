@@ -29,6 +29,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/readers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
@@ -120,6 +121,7 @@ type Agent struct {
 	// The owners of state: see openState and openRegistry.
 	Peers        *peers.Peers
 	member       *member.Member
+	router       *route.Router
 	desired      *desired.View
 	faults       *faults.Known
 	Queue        *queue.Queue

@@ -109,7 +109,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
-		History: a.history, Manifest: a.Store.Manifest, Dial: a.Peers.Conn, Explain: a.explainer.Explain,
+		History: a.history, Manifest: a.Store.Manifest, Router: a.router, Explain: a.explainer.Explain,
 		Compare: func(ref catalog.Ref) { a.Queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
 	return err

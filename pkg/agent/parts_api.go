@@ -24,7 +24,7 @@ func (a *Agent) buildRollouts(promotions *desired.Promotions) (err error) {
 		Group: a.Config.Group, Headquarters: a.Config.Headquarters(),
 		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify,
 		Node: a.Node, Propose: a.member.Change, OtherHistory: a.member.OtherHistory, Manifest: a.Store.Manifest,
-		Promotions: promotions, AskReceipts: a.overview.AskReceipts,
+		Router: a.router, Promotions: promotions, AskReceipts: a.overview.AskReceipts,
 		Values: a.Store, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.env,
 	}
 	if a.Config.Trust.Records == "signed" && a.Identity != nil {
@@ -41,7 +41,7 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
-		Peers: a.Peers, Issuer: authority, Sites: a.overview, Desired: a.desired, Refs: a.refs, Spool: a.Store.Spool(),
+		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs, Spool: a.Store.Spool(),
 		Explainer: a.explainer, Faults: a.faults.All, LinkRate: a.sites.Fetcher.LinkRate,
 		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Notifications: &a.publisher.Webhooks,
 		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: a.history.Existing.Images.Load,
@@ -54,18 +54,18 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
-		Comparing: a.sweeper.Comparing, Reach: a.overview.Reach, Events: a.Events, Logger: a.Logger,
+		Comparing: a.sweeper.Comparing, Router: a.router, Events: a.Events, Logger: a.Logger,
 		Desired: a.desired, Queue: a.Queue,
 	}
 	a.pins = &pins.Pinner{
 		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Store: a.Store, Desired: a.desired,
-		Content: a.content, Sites: a.sites, Publisher: a.publisher, Reach: a.overview.Reach, Pushed: wait.NewNotifier(),
+		Content: a.content, Sites: a.sites, Publisher: a.publisher, Router: a.router, Pushed: wait.NewNotifier(),
 		CatalogName: a.Names.CatalogName, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
 	}
 	a.admin = &admin.Parts{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member,
 		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
-		Dial: a.Peers.Conn, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
+		Router: a.router, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
 		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry, Pins: a.pins,
 		Links:   a.links,
 		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,

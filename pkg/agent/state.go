@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -49,6 +50,7 @@ func (a *Agent) openState() (err error) {
 		return err
 	}
 	a.member = member.New(a.Node, cfg)
+	a.router = &route.Router{Config: cfg, Node: a.member, Peers: a.Peers}
 	a.faults = &faults.Known{Config: cfg, Catalog: a.Node.Catalog}
 	a.faults.SetConfig(setup.Faults(cfg))
 	if a.desired, err = desired.New(cfg, a.Node.Catalog); err != nil {

@@ -35,7 +35,7 @@ var rank = map[string]int{
 // agentLayers orders the parts of the agent in the same way, from the lowest.
 var agentLayers = []string{
 	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults",
-	"status/causes api/guard api/forward setup",
+	"status/causes api/guard api/route setup",
 	"site/refs telemetry",
 	"site/local link/budgets api/issuer",
 	"status replicate/history replicate/source",

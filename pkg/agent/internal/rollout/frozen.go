@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -179,7 +180,7 @@ func (r *Runner) askException(ctx context.Context, group, by string, x *catalogv
 	if group == r.Group {
 		return r.Propose(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
 	}
-	_, err := CallBelow(ctx, r.Node, r.Group, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: x},
+	_, err := route.ChangeGroup(ctx, r.Router, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: x},
 		adminv1.AdminServiceClient.SetFreeze)
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -26,7 +27,6 @@ import (
 
 // Node is this site's member of its group. *tree.Node implements it.
 type Node interface {
-	Routes
 	Catalog() *catalog.Snapshot
 	Watch() (changed <-chan struct{}, stop func())
 	Health(refs ...catalog.Ref) tree.HealthView
@@ -55,7 +55,8 @@ type Config struct {
 	Rollouts     config.Rollouts
 	Notify       []config.Notify
 
-	Node Node
+	Node   Node
+	Router *route.Router
 	// Propose changes the catalog. It also succeeds if the change has no effect.
 	Propose func(ctx context.Context, actor string, c *catalogv1.Change) error
 	// OtherHistory reports whether a group below follows another history of the catalog.

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -36,7 +37,7 @@ func (s *Server) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1
 
 // SetAccess implements adminv1.AdminServiceServer.
 func (s *Server) SetAccess(ctx context.Context, req *adminv1.SetAccessRequest) (*adminv1.SetAccessResponse, error) {
-	return atHeadquarters(ctx, s, "decide who may do what", changeCatalog, req, adminv1.AdminServiceClient.SetAccess,
+	return atHeadquarters(ctx, s, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
 		s.setAccess)
 }
 

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 )
 
 // Budgets implements adminv1.AdminServiceServer. Each group has its own copy of them.
@@ -17,7 +19,7 @@ func (s *Server) Budgets(context.Context, *adminv1.BudgetsRequest) (*adminv1.Bud
 
 // SetBudgets implements adminv1.AdminServiceServer.
 func (s *Server) SetBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
-	return atHeadquarters(ctx, s, "set budgets", changeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
+	return atHeadquarters(ctx, s, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
 		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
 			resp, err := s.Parts.Budgets.Set(ctx, req, actor)
 			return resp, asStatus(err)

@@ -2,8 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
-	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
@@ -93,20 +92,11 @@ func (s *Server) callsOf(
 ) (out []*adminv1.CallsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
 	defer cancel()
-	conn, err := s.Parts.Dial(ctx, addr)
-	if err != nil {
-		return nil, err
-	}
-	stream, err := adminv1.NewAdminServiceClient(conn).Calls(peers.OnBehalf(ctx, actor),
+	stream, err := s.Parts.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor),
 		&adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true})
-	for err == nil {
-		var c *adminv1.CallsResponse
-		if c, err = stream.Recv(); err == nil {
-			out = append(out, c)
-		}
-	}
-	if errors.Is(err, io.EOF) {
-		return out, nil
-	}
+	err = route.Relay(stream, err, func(c *adminv1.CallsResponse) error {
+		out = append(out, c)
+		return nil
+	})
 	return out, err
 }

@@ -19,8 +19,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -90,13 +90,13 @@ func (s *Server) RestoreCatalog(
 	if err := s.headquarters("restore the catalog"); err != nil {
 		return err
 	}
-	root, err := s.root().Find(ctx, askRoot)
+	root, err := s.Parts.Router.Root(ctx, route.Ask)
 	if err != nil {
 		return err
 	}
 	if root != nil {
 		to, err := root.RestoreCatalog(peers.OnBehalf(ctx, actor))
-		return forward.RelayUp(stream, to, err)
+		return route.RelayUp(stream, to, err)
 	}
 	// The catalog is checked before anything changes, and it would not fit into memory twice.
 	file, err := os.CreateTemp(s.Parts.Config.DataDir, "restore-")
@@ -152,7 +152,7 @@ func (s *Server) AcceptEpoch(
 	if err != nil {
 		return nil, err
 	}
-	return atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.AcceptEpoch,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
 			epoch, held, err := s.Parts.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
 			if err != nil {

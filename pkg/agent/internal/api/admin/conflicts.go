@@ -17,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -29,7 +30,7 @@ const maxResolved = 10
 
 // Conflicts implements adminv1.AdminServiceServer.
 func (s *Server) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (*adminv1.ConflictsResponse, error) {
-	return atHeadquarters(ctx, s, "ask for conflicts", readCatalog, req, adminv1.AdminServiceClient.Conflicts,
+	return atHeadquarters(ctx, s, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
 			resp := &adminv1.ConflictsResponse{}
 			for c := range s.Parts.Node.Catalog().AllConflicts() {
@@ -82,7 +83,7 @@ func (s *Server) SettleConflict(
 		return nil, err
 	}
 	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
-		if err := s.root().Sync(ctx); err != nil {
+		if err := s.Parts.Router.Sync(ctx); err != nil {
 			return nil, err
 		}
 		return s.resolveConflict(ctx, ref, req, actor)
@@ -181,11 +182,7 @@ func (s *Server) resolveAt(
 		if m.Site != site || peers.Forwarded(ctx) {
 			continue
 		}
-		conn, err := s.Parts.Dial(ctx, m.Addr)
-		if err != nil {
-			return nil, status.Error(codes.Unavailable, wording.Error(err))
-		}
-		return adminv1.NewAdminServiceClient(conn).SettleConflict(peers.OnBehalf(ctx, actor), req)
+		return s.Parts.Router.Member(ctx, m.Addr).SettleConflict(peers.OnBehalf(ctx, actor), req)
 	}
 	return nil, status.Errorf(codes.Unavailable,
 		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)

@@ -13,6 +13,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -24,10 +25,10 @@ const changesAtOnce = 200
 // Deletions implements adminv1.AdminServiceServer.
 func (s *Server) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
 	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
-		return atSubscriber(ctx, s, req.GetGroup(), readCatalog, req, adminv1.AdminServiceClient.Deletions,
+		return atSubscriber(ctx, s, req.GetGroup(), route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
 			s.subscriptionDeletions)
 	}
-	return atHeadquarters(ctx, s, "ask for deletions", readCatalog, req, adminv1.AdminServiceClient.Deletions,
+	return atHeadquarters(ctx, s, "ask for deletions", route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
 		s.deletions)
 }
 
@@ -90,10 +91,10 @@ func (s *Server) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
 	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
-		return atSubscriber(ctx, s, req.GetGroup(), changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+		return atSubscriber(ctx, s, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
 			s.allowSubscription)
 	}
-	return atHeadquarters(ctx, s, "allow deletions", changeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+	return atHeadquarters(ctx, s, "allow deletions", route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
 		s.allowDeletions)
 }
 
@@ -124,7 +125,7 @@ func (s *Server) allowDeletions(
 func (s *Server) RestoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest,
 ) (*adminv1.RestoreDeletionsResponse, error) {
-	return atHeadquarters(ctx, s, "restore deletions", changeCatalog, req,
+	return atHeadquarters(ctx, s, "restore deletions", route.ChangeCatalog, req,
 		adminv1.AdminServiceClient.RestoreDeletions, s.restoreDeletions)
 }
 

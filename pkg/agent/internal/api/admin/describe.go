@@ -18,8 +18,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -87,11 +87,11 @@ func (s *Server) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*a
 	if err != nil {
 		return nil, err
 	}
-	d, err := atRoot(ctx, s, actor, explain, req, adminv1.AdminServiceClient.Describe,
+	d, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
 		})
-	if noRoot := s.Parts.Overview.WhyNoRoot(); noRoot != "" && forward.WithoutRoot(err) && !peers.Forwarded(ctx) {
+	if noRoot := s.Parts.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noRoot)
 	}
 	return d, err

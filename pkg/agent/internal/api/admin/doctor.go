@@ -62,11 +62,10 @@ func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingS
 func (s *Server) doctorAt(ctx context.Context, site, actor string) (*adminv1.DoctorResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
-	client, err := s.Parts.Overview.Reach(ctx, site)
-	if err != nil {
+	if err := s.checkSite(site); err != nil {
 		return nil, err
 	}
-	from, err := client.Doctor(peers.OnBehalf(ctx, actor), &adminv1.DoctorRequest{Here: true})
+	from, err := s.Parts.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, actor), &adminv1.DoctorRequest{Here: true})
 	if err != nil {
 		return nil, err
 	}

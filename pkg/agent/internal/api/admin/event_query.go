@@ -16,8 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -104,11 +103,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 		case group == p.Config.Group:
 			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
 				send func(*adminv1.EventsResponse) error) error {
-				client, err := p.Overview.Reach(ctx, site)
-				if err != nil {
-					return err
-				}
-				return relayEvents(ctx, client, &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
+				return relayEvents(ctx, p.Router.Site(ctx, site), &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
 					relevant, send)
 			}})
 		default:
@@ -125,11 +120,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{group: child, ask: func(ctx context.Context, follow bool,
 		send func(*adminv1.EventsResponse) error) error {
-		t, ok := q.server.Parts.Node.Toward(child)
-		if !ok {
-			return status.Errorf(codes.Unavailable, "%s is not attached here", child)
-		}
-		err := relayEvents(ctx, adminv1.NewAdminServiceClient(t.Conn), &adminv1.EventsRequest{Follow: follow,
+		err := relayEvents(ctx, q.server.Parts.Router.Group(child), &adminv1.EventsRequest{Follow: follow,
 			Of: q.subject.String()}, relevant, send)
 		if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
 			return nil // it does not subscribe to the ref
@@ -171,7 +162,7 @@ func relayEvents(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	from, err := client.Events(ctx, req)
-	return forward.Relay(from, err, func(ev *adminv1.EventsResponse) error {
+	return route.Relay(from, err, func(ev *adminv1.EventsResponse) error {
 		if !relevant(ev) {
 			return nil
 		}
@@ -267,14 +258,14 @@ func (q *eventQuery) followSource(
 
 // gather returns the past events of some sources, oldest first.
 func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []*adminv1.EventsResponse) {
-	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, eventsTimeout))
+	ctx, cancel := route.WithTierTimeout(ctx, eventsTimeout)
 	defer cancel()
 	keep := func(ev *adminv1.EventsResponse) error {
 		out = append(out, ev)
 		return nil
 	}
 	var g errgroup.Group
-	g.SetLimit(overview.AgentsAtOnce)
+	g.SetLimit(route.AgentsAtOnce)
 	for _, t := range sources {
 		g.Go(func() error {
 			err := t.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.take(ev, keep) })

@@ -13,6 +13,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -43,7 +44,7 @@ func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingS
 	if req.GetOf() == "" || req.GetHere() {
 		return s.Parts.ownEvents(ctx, req.GetFollow(), req.GetOf(), stream.Send)
 	}
-	return streamAtRoot(s, actor, askRoot, req, stream, adminv1.AdminServiceClient.Events, func() error {
+	return route.StreamAtRoot(s.Parts.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
 		x, err := s.Parts.findSubject(s.Parts.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil

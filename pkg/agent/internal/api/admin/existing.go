@@ -13,8 +13,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -36,7 +36,7 @@ func (s *Server) listExisting(
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 	}
-	if err := s.root().Sync(ctx); err != nil {
+	if err := s.Parts.Router.Sync(ctx); err != nil {
 		return err // a ref that was just published would be listed again
 	}
 	sent := map[string]bool{}
@@ -86,12 +86,8 @@ func (s *Server) existingAt(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
-	conn, err := s.Parts.Dial(ctx, addr)
-	if err != nil {
-		return err
-	}
-	from, err := adminv1.NewAdminServiceClient(conn).Publish(peers.OnBehalf(ctx, actor), req)
-	return forward.Relay(from, err, func(r *adminv1.PublishResponse) error {
+	from, err := s.Parts.Router.Member(ctx, addr).Publish(peers.OnBehalf(ctx, actor), req)
+	return route.Relay(from, err, func(r *adminv1.PublishResponse) error {
 		if r.GetRef() == "" {
 			return nil
 		}

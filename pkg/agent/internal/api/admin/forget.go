@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -31,7 +32,7 @@ func (s *Server) ForgetGroup(
 			return nil, err
 		}
 	}
-	return atRoot(ctx, s, actor, changeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
 		func(ctx context.Context) (*adminv1.ForgetGroupResponse, error) {
 			resp, err := s.forgetGroup(ctx, req, actor)
 			if err != nil {
@@ -75,7 +76,7 @@ func (s *Server) forgetGroup(
 		return resp, nil
 	}
 	if t, ok := s.Parts.Node.Toward(group); ok {
-		_, err := adminv1.NewAdminServiceClient(t.Conn).ForgetGroup(peers.OnBehalf(ctx, actor),
+		_, err := s.Parts.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
 			&adminv1.ForgetGroupRequest{Group: group})
 		if code := status.Code(err); code != codes.OK && code != codes.NotFound {
 			return nil, status.Errorf(code, "%s, between here and %s: %s", t.Group, group, wording.Of(err))

@@ -11,10 +11,9 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
 
 // Links implements adminv1.AdminServiceServer.
@@ -30,7 +29,7 @@ func (s *Server) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1
 	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetHere() {
 		return p.Links.Part(req), nil
 	}
-	r, err := atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.Links,
+	r, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), p.Config.Group)
 			if view := p.Node.Health(); view.Group(top) == nil && !grouppath.Within(p.Config.Group, top) {
@@ -41,7 +40,7 @@ func (s *Server) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1
 			}
 			return p.Links.Share(ctx, req, func() *adminv1.LinksResponse { return p.gatherLinks(ctx, actor, top, req) })
 		})
-	if forward.WithoutRoot(err) {
+	if route.WithoutRoot(err) {
 		r = p.Links.Part(req)
 		r.Absent = append(r.Absent, &adminv1.Absent{Group: p.Config.Group, Reason: wording.Of(err)})
 		return r, nil
@@ -51,9 +50,9 @@ func (s *Server) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1
 
 // gatherLinks asks the agents within the group top. It also asks witnesses, since a root's reports cross the link.
 func (p *Parts) gatherLinks(ctx context.Context, actor, top string, req *adminv1.LinksRequest) *adminv1.LinksResponse {
-	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, topTimeout))
+	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
-	answers, absent := overview.AskBelow(ctx, p.Overview, actor,
+	answers, absent := route.Each(ctx, p.Router, actor,
 		func(*treev1.SiteHealth) bool {
 			return grouppath.Within(p.Config.Group, top) && !p.Config.Headquarters()
 		},
@@ -69,6 +68,6 @@ func (p *Parts) gatherLinks(ctx context.Context, actor, top string, req *adminv1
 		}
 	}
 	traffic.AddRoutes(r.Links, budgets.NewLimits(p.Node.Catalog(), p.Config.Group, view.Groups), fetching, time.Now())
-	overview.SortAbsent(r.Absent)
+	route.SortAbsent(r.Absent)
 	return r
 }

@@ -44,7 +44,7 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 	if s.Parts.Registry == nil {
 		return p, nil
 	}
-	if err := s.root().Sync(ctx); err != nil {
+	if err := s.Parts.Router.Sync(ctx); err != nil {
 		return nil, err
 	}
 	began := time.Now()
@@ -128,11 +128,7 @@ func (s *Server) lookAt(
 	if site == s.Parts.Config.Site {
 		return s.Look(ctx, ref.String())
 	}
-	client, err := s.Parts.Overview.Reach(ctx, site)
-	if err != nil {
-		return nil, err
-	}
-	return firstOf(ctx, client, actor, &adminv1.PublishRequest{Look: ref.String()})
+	return firstOf(ctx, s.Parts.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
 // firstOf returns the first answer to a publish.
@@ -161,10 +157,6 @@ func (s *Server) publishAt(ctx context.Context, site string, ref catalog.Ref, ac
 		_, err := s.PublishHere(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err
 	}
-	client, err := s.Parts.Overview.Reach(ctx, site)
-	if err != nil {
-		return err
-	}
-	_, err = firstOf(ctx, client, actor, &adminv1.PublishRequest{Ref: ref.String()})
+	_, err := firstOf(ctx, s.Parts.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
 	return err
 }

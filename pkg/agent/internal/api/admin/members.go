@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -26,14 +27,13 @@ func (s *Server) AddMember(ctx context.Context, req *adminv1.AddMemberRequest) (
 	if err != nil {
 		return nil, err
 	}
-	return atRoot(ctx, s, actor, changeMembers, req, adminv1.AdminServiceClient.AddMember,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
 		func(ctx context.Context) (*adminv1.AddMemberResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Parts.Config.Group {
-				t, ok := s.Parts.Node.Toward(g)
-				if !ok {
+				if _, ok := s.Parts.Node.Toward(g); !ok {
 					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
 				}
-				return adminv1.NewAdminServiceClient(t.Conn).AddMember(peers.OnBehalf(ctx, actor), req)
+				return s.Parts.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
 			}
 			if info := s.Parts.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
 				return s.Parts.added(info), nil
@@ -76,7 +76,7 @@ func (s *Server) RemoveMember(
 	if err != nil {
 		return nil, err
 	}
-	return atRoot(ctx, s, actor, changeMembers, req, adminv1.AdminServiceClient.RemoveMember,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
 		func(ctx context.Context) (*adminv1.RemoveMemberResponse, error) {
 			if err := s.Parts.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
@@ -96,7 +96,7 @@ func (s *Server) Lead(ctx context.Context, req *adminv1.LeadRequest) (*adminv1.L
 	if err != nil {
 		return nil, err
 	}
-	return atRoot(ctx, s, actor, changeMembers, req, adminv1.AdminServiceClient.Lead,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
 		func(ctx context.Context) (*adminv1.LeadResponse, error) {
 			site, err := s.Parts.Node.Lead(ctx, req.GetSite())
 			if err != nil {
@@ -144,14 +144,13 @@ func (s *Server) Members(ctx context.Context, req *adminv1.MembersRequest) (*adm
 	if err != nil {
 		return nil, err
 	}
-	return atRoot(ctx, s, actor, rootCall{}, req, adminv1.AdminServiceClient.Members,
+	return route.AtRoot(ctx, s.Parts.Router, actor, route.Call{}, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Parts.Config.Group {
-				t, ok := s.Parts.Node.Toward(g)
-				if !ok {
+				if _, ok := s.Parts.Node.Toward(g); !ok {
 					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
 				}
-				return adminv1.NewAdminServiceClient(t.Conn).Members(peers.OnBehalf(ctx, actor), req)
+				return s.Parts.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
 			}
 			return &adminv1.MembersResponse{Group: s.Parts.Config.Group, Members: s.Parts.members(),
 				Level: s.Parts.Node.Catalog().Level()}, nil

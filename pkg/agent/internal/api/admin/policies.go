@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/named"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -20,7 +21,7 @@ import (
 
 // Policies implements adminv1.AdminServiceServer.
 func (s *Server) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*adminv1.PoliciesResponse, error) {
-	return atHeadquarters(ctx, s, "ask for policies", readCatalog, req, adminv1.AdminServiceClient.Policies,
+	return atHeadquarters(ctx, s, "ask for policies", route.ReadCatalog, req, adminv1.AdminServiceClient.Policies,
 		func(context.Context, *adminv1.PoliciesRequest, string) (*adminv1.PoliciesResponse, error) {
 			return &adminv1.PoliciesResponse{Policies: s.Parts.Node.Catalog().Policies()}, nil
 		})
@@ -30,7 +31,7 @@ func (s *Server) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*a
 func (s *Server) SetPolicies(
 	ctx context.Context, req *adminv1.SetPoliciesRequest,
 ) (*adminv1.SetPoliciesResponse, error) {
-	return atHeadquarters(ctx, s, "set policies", changeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
+	return atHeadquarters(ctx, s, "set policies", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
 		s.setPolicies)
 }
 
@@ -63,7 +64,7 @@ func (s *Server) setPolicies(
 
 // Plans implements adminv1.AdminServiceServer.
 func (s *Server) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1.PlansResponse, error) {
-	return atHeadquarters(ctx, s, "ask for plans", readCatalog, req, adminv1.AdminServiceClient.Plans,
+	return atHeadquarters(ctx, s, "ask for plans", route.ReadCatalog, req, adminv1.AdminServiceClient.Plans,
 		func(context.Context, *adminv1.PlansRequest, string) (*adminv1.PlansResponse, error) {
 			return &adminv1.PlansResponse{Plans: s.Parts.Node.Catalog().Plans()}, nil
 		})
@@ -71,7 +72,7 @@ func (s *Server) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1
 
 // SetPlan implements adminv1.AdminServiceServer.
 func (s *Server) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, error) {
-	return atHeadquarters(ctx, s, "store plans", changeCatalog, req, adminv1.AdminServiceClient.SetPlan,
+	return atHeadquarters(ctx, s, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
 		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
 			resp, err := s.Planner().SetPlan(ctx, req, actor)
 			return resp, asStatus(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -28,7 +29,7 @@ const rolloutIDLength = 10
 func (s *Server) StartRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
-	return atHeadquarters(ctx, s, "promote", changeCatalog, req, adminv1.AdminServiceClient.StartRollout,
+	return atHeadquarters(ctx, s, "promote", route.ChangeCatalog, req, adminv1.AdminServiceClient.StartRollout,
 		s.startRollout)
 }
 
@@ -116,7 +117,7 @@ func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 func (s *Server) Planner() *promotion.Planner {
 	p := s.Parts
 	return &promotion.Planner{
-		Config: p.Config, Node: p.Node, Registry: p.Registry, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview,
+		Config: p.Config, Node: p.Node, Router: p.Router, Registry: p.Registry, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview,
 		Explainer: p.Explainer, Events: p.Events, Record: p.Desired.Record, Policies: p.Policies,
 		CatalogName: p.CatalogName, ReferrersOf: p.Publisher.ReferrersOf, Look: s.lookAt, Publish: s.publishAt,
 	}

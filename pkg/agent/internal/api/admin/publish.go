@@ -21,8 +21,8 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -51,7 +51,7 @@ func (s *Server) Publish(
 	if s.Parts.Config.Headquarters() {
 		switch {
 		case len(req.GetImageIds()) > 0: // first, since the guard leaves the repositories of such a request to it
-			if err := s.root().Sync(ctx); err != nil {
+			if err := s.Parts.Router.Sync(ctx); err != nil {
 				return err
 			}
 			return s.pin(req, catalog.Ref{}, actor, stream)
@@ -72,7 +72,7 @@ func (s *Server) Publish(
 	if err := s.headquarters("publish"); err != nil {
 		return err
 	}
-	if err := s.root().Sync(ctx); err != nil {
+	if err := s.Parts.Router.Sync(ctx); err != nil {
 		return err // what is here may have been replaced long ago
 	}
 	want := wantedDigest(req)
@@ -246,12 +246,8 @@ func (s *Server) publishElsewhere(
 	}
 	want, older := wantedDigest(req), ""
 	for _, m := range s.otherMembers() {
-		conn, err := s.Parts.Dial(ctx, m.Addr)
-		if err != nil {
-			continue
-		}
-		from, err := adminv1.NewAdminServiceClient(conn).Publish(peers.OnBehalf(ctx, actor), req)
-		err = forward.Relay(from, err, stream.Send)
+		from, err := s.Parts.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
+		err = route.Relay(from, err, stream.Send)
 		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // an older agent sees no ref
 			older = m.Site
 		} else if c != codes.NotFound && c != codes.Unavailable {
@@ -278,7 +274,7 @@ func (s *Server) followPublish(
 	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
 		return overview.OtherDigest(ref, want, has)
 	}
-	root, err := s.root().Find(ctx, rootCall{})
+	root, err := s.Parts.Router.Root(ctx, route.Call{})
 	if err == nil && req.GetUrgent() {
 		rec, err = s.raise(ctx, rec)
 	}
@@ -292,9 +288,9 @@ func (s *Server) followPublish(
 		wctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		from, err := root.Where(wctx, where)
-		return f.result(forward.Relay(from, err, f.update))
+		return f.result(route.Relay(from, err, f.update))
 	}
-	return f.result(s.root().Repeat(ctx, true, forward.SitesAgain, func() error {
+	return f.result(s.Parts.Router.Repeat(ctx, true, route.SitesAgain, func() error {
 		now, ok := s.Parts.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)

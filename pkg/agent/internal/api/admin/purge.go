@@ -10,6 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,7 +18,7 @@ import (
 
 // Purge implements adminv1.AdminServiceServer.
 func (s *Server) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
-	return atHeadquarters(ctx, s, "unpublish --purge", changeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
+	return atHeadquarters(ctx, s, "unpublish --purge", route.ChangeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
 }
 
 func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor string) (*adminv1.PurgeResponse, error) {

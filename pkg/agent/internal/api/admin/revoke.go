@@ -14,13 +14,14 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // Revoke implements adminv1.AdminServiceServer.
 func (s *Server) Revoke(ctx context.Context, req *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
-	return atHeadquarters(ctx, s, "revoke certificates", changeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
+	return atHeadquarters(ctx, s, "revoke certificates", route.ChangeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
 }
 
 func (s *Server) revoke(
@@ -57,7 +58,7 @@ func (s *Server) revoke(
 
 // TakeOver implements adminv1.AdminServiceServer.
 func (s *Server) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
-	return atHeadquarters(ctx, s, "take repositories over", changeCatalog, req, adminv1.AdminServiceClient.TakeOver,
+	return atHeadquarters(ctx, s, "take repositories over", route.ChangeCatalog, req, adminv1.AdminServiceClient.TakeOver,
 		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
 			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
 		})

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -57,8 +58,8 @@ func (s *Server) Rollouts(
 	if err := s.headquarters("ask for rollouts"); err != nil {
 		return err
 	}
-	return streamAtRoot(s, actor, readCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
-		return s.root().Repeat(ctx, req.GetWatch(), 0, func() error {
+	return route.StreamAtRoot(s.Parts.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
+		return s.Parts.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 			if req.GetId() == "" {
 				return rollout.List(s.Parts.Node.Catalog(), req, s.Parts.Logger, stream.Send)
 			}
@@ -90,7 +91,7 @@ var steerVerbs = []string{
 func (s *Server) SteerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest,
 ) (*adminv1.SteerRolloutResponse, error) {
-	return atHeadquarters(ctx, s, "steer rollouts", changeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
+	return atHeadquarters(ctx, s, "steer rollouts", route.ChangeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
 		s.steerRollout)
 }
 

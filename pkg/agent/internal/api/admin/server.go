@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -22,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
@@ -59,8 +59,7 @@ type Parts struct {
 	Content  *source.Local
 	Sites    *source.Sites
 
-	// Dial connects to the agent at a fabric address.
-	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	Router *route.Router
 	// Calls reads the log of calls.
 	Calls func(since time.Time, keep func(calls.Call) bool) ([]calls.Call, error)
 	// Policies returns the policies with their faults.

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -21,8 +21,8 @@ import (
 
 // atSubscriber answers a call at the root of a group below headquarters. An empty group is this agent's own.
 func atSubscriber[Req, Res any](
-	ctx context.Context, s *Server, group string, how rootCall, req *Req,
-	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+	ctx context.Context, s *Server, group string, how route.Call, req *Req,
+	call route.Method[Req, Res],
 	here func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
@@ -35,7 +35,7 @@ func atSubscriber[Req, Res any](
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
-	return atRoot(ctx, s, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtRoot(ctx, s.Parts.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 // waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -29,7 +30,7 @@ const tokenValid = 24 * time.Hour
 func (s *Server) CreateToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest,
 ) (*adminv1.CreateTokenResponse, error) {
-	return atHeadquarters(ctx, s, "create tokens", changeCatalog, req, adminv1.AdminServiceClient.CreateToken,
+	return atHeadquarters(ctx, s, "create tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.CreateToken,
 		s.createToken)
 }
 
@@ -88,7 +89,7 @@ func (s *Server) createToken(
 
 // Tokens implements adminv1.AdminServiceServer. People see the tokens of the groups that they may view.
 func (s *Server) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
-	return atHeadquarters(ctx, s, "list tokens", readCatalog, req, adminv1.AdminServiceClient.Tokens,
+	return atHeadquarters(ctx, s, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
 			now, snap := time.Now(), s.Parts.Node.Catalog()
 			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
@@ -102,7 +103,7 @@ func (s *Server) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*admin
 func (s *Server) DeleteToken(
 	ctx context.Context, req *adminv1.DeleteTokenRequest,
 ) (*adminv1.DeleteTokenResponse, error) {
-	return atHeadquarters(ctx, s, "delete tokens", changeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
+	return atHeadquarters(ctx, s, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 		func(ctx context.Context, req *adminv1.DeleteTokenRequest, actor string) (*adminv1.DeleteTokenResponse, error) {
 			tokens := s.Parts.Node.Catalog().Tokens()
 			if !slices.ContainsFunc(tokens, func(t *catalogv1.JoinToken) bool {

@@ -14,9 +14,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -40,11 +39,11 @@ func (s *Server) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.Top
 	if req.GetHere() {
 		return s.Parts.ownTransfers(), nil
 	}
-	t, err := atRoot(ctx, s, actor, askRoot, req, adminv1.AdminServiceClient.Top,
+	t, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
 		})
-	if forward.WithoutRoot(err) {
+	if route.WithoutRoot(err) {
 		t = s.Parts.ownTransfers()
 		t.Absent = append(t.Absent, &adminv1.Absent{Group: s.Parts.Config.Group, Reason: wording.Of(err)})
 		return t, nil
@@ -120,9 +119,9 @@ func (p topScope) includesGroup(group string) bool {
 func (s *Server) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
 	p := s.Parts
 	out := p.ownTransfers()
-	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, topTimeout))
+	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
-	answers, absent := overview.AskBelow(ctx, p.Overview, actor, func(h *treev1.SiteHealth) bool {
+	answers, absent := route.Each(ctx, p.Router, actor, func(h *treev1.SiteHealth) bool {
 		return h.GetRegistryType() != "none" && scope.includesMember(p.Config.Group, h.GetSite())
 	}, scope.includesGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
 		return c.Top(ctx, &adminv1.TopRequest{Here: group == p.Config.Group})
@@ -133,6 +132,6 @@ func (s *Server) gatherTop(ctx context.Context, actor string, scope topScope) *a
 		out.LeftOut += t.GetLeftOut()
 	}
 	limitTop(out, topTotal)
-	overview.SortAbsent(out.Absent)
+	route.SortAbsent(out.Absent)
 	return out
 }

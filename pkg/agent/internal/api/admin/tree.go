@@ -14,7 +14,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -29,7 +29,7 @@ func (s *Server) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreamingServe
 	if err != nil {
 		return err
 	}
-	return forward.Watch(s.root(), actor, rootCall{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
+	return route.WatchAtRoot(s.Parts.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
 		func(noRoot string) error {
 			t := s.Parts.Overview.Tree(req.GetGroup())
 			if len(t.GetGroups()) == 0 {
@@ -51,7 +51,7 @@ func (s *Server) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingSer
 		return err
 	}
 	var sent *adminv1.WhereResponse
-	return forward.Watch(s.root(), actor, readSites, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Where,
+	return route.WatchAtRoot(s.Parts.Router, actor, route.ReadSites, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Where,
 		func(noRoot string) error {
 			rec, err := s.Parts.Overview.Find(stream.Context(), ref)
 			if err != nil {
@@ -77,7 +77,7 @@ func (s *Server) Pending(
 	if err != nil {
 		return err
 	}
-	return forward.Watch(s.root(), actor, rootCall{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
+	return route.WatchAtRoot(s.Parts.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
 		func(string) error {
 			limit := maxPendingShown
 			if req.GetAll() && !req.GetWatch() {
@@ -135,13 +135,13 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 		}
 		return show()
 	}
-	err = streamAtRoot(s, actor, readCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
+	err = route.StreamAtRoot(s.Parts.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
 		if registry.ValidRepository(wanted) { // a person asks for this one
 			s.Parts.Overview.FindPushes(stream.Context(), wanted)
 		}
 		return show()
 	})
-	if forward.WithoutRoot(err) {
+	if route.WithoutRoot(err) {
 		st := status.Convert(err)
 		return status.Errorf(st.Code(), "%s; 'fanoutctl images --local' shows what site %s has", st.Message(),
 			s.Parts.Config.Site)

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -45,7 +46,7 @@ func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attem
 
 // Unpublish implements adminv1.AdminServiceServer.
 func (s *Server) Unpublish(ctx context.Context, req *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
-	return atHeadquarters(ctx, s, "unpublish", changeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
+	return atHeadquarters(ctx, s, "unpublish", route.ChangeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
 }
 
 func (s *Server) unpublish(
@@ -83,7 +84,7 @@ func (s *Server) unpublish(
 
 // Undo implements adminv1.AdminServiceServer.
 func (s *Server) Undo(ctx context.Context, req *adminv1.UndoRequest) (*adminv1.UndoResponse, error) {
-	return atHeadquarters(ctx, s, "undo", changeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
+	return atHeadquarters(ctx, s, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
 }
 
 func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor string) (*adminv1.UndoResponse, error) {

@@ -18,9 +18,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
@@ -58,7 +58,7 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 	if req.GetSite() == s.Parts.Config.Site && peers.Forwarded(ctx) {
 		return s.Parts.verifyHere(ctx, req, actor, stream.Send)
 	}
-	err = streamAtRoot(s, actor, askRoot, req, stream, adminv1.AdminServiceClient.Verify, func() error {
+	err = route.StreamAtRoot(s.Parts.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
 		if h := s.Parts.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
@@ -67,7 +67,7 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 		}
 		return s.verifyAll(ctx, req, actor, stream.Send)
 	})
-	if forward.WithoutRoot(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
+	if route.WithoutRoot(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
 		// This site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{Kind: local.KindCatalogUnknown,
 			Reason: "this site may not have the newest catalog: " + wording.Of(err)}
@@ -150,10 +150,10 @@ func (s *Server) verifySite(ctx context.Context, req *adminv1.VerifyRequest, act
 	if req.GetSite() == s.Parts.Config.Site {
 		return s.Parts.verifyHere(ctx, req, actor, send)
 	}
-	client, err := s.Parts.Overview.Reach(ctx, req.GetSite())
-	if err != nil {
+	if err := s.checkSite(req.GetSite()); err != nil {
 		return err
 	}
+	client := s.Parts.Router.Site(ctx, req.GetSite())
 	difference, err := s.Parts.compareViews(peers.OnBehalf(ctx, actor), client, req)
 	if err != nil {
 		return err
@@ -162,7 +162,7 @@ func (s *Server) verifySite(ctx context.Context, req *adminv1.VerifyRequest, act
 		send = withDifference(difference, send)
 	}
 	from, err := client.Verify(peers.OnBehalf(ctx, actor), req)
-	return forward.Relay(from, err, send)
+	return route.Relay(from, err, send)
 }
 
 // compareViews returns how the catalog of a site differs from what this one has for its group, or nil.
@@ -197,7 +197,7 @@ func (p *Parts) compareViews(
 			return &adminv1.Difference{Kind: local.KindCatalogBehind, Shown: theirs.GetView(),
 				Reason: describeViews(snap.Position(), theirs)}, nil
 		}
-		if !wait.Sleep(ctx, forward.WatchEvery) {
+		if !wait.Sleep(ctx, route.WatchEvery) {
 			return nil, ctx.Err()
 		}
 	}

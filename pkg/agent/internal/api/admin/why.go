@@ -18,8 +18,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/forward"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -27,13 +27,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-const (
-	// whyTimeout bounds the question to the next group on the route.
-	whyTimeout = 10 * time.Second
-	// tierTimeout is how much less time each tier has than the one above. So the lowest one gives up first, and the
-	// others can still answer.
-	tierTimeout = time.Second
-)
+// whyTimeout bounds the call to the next group on the route.
+const whyTimeout = 10 * time.Second
 
 // Why implements adminv1.AdminServiceServer. The root answers for its group. It asks the root of the next group on
 // the route, and the last one asks the site itself.
@@ -49,11 +44,11 @@ func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.Why
 	if req.GetHere() && peers.Forwarded(ctx) {
 		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Parts.Why.LocalHop(ctx, ref)}}, nil
 	}
-	resp, err := atRoot(ctx, s, actor, explain, req, adminv1.AdminServiceClient.Why,
+	resp, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.why(ctx, ref, req.GetSite(), actor)
 		})
-	if noRoot := s.Parts.Overview.WhyNoRoot(); noRoot != "" && forward.WithoutRoot(err) && !peers.Forwarded(ctx) {
+	if noRoot := s.Parts.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
 		return s.Parts.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
 	}
 	return resp, err
@@ -121,8 +116,8 @@ func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (
 		view = p.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
-	route := p.Why.Route(view, sh.GetGroup())
-	resp.Hops, resp.Notes = s.hops(ctx, view, route, sh, ref, raw, actor)
+	groups := p.Why.Route(view, sh.GetGroup())
+	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, raw, actor)
 	p.addTransfer(resp.Hops)
 	if s.Tunnel {
 		return resp, nil // the group above makes the answer
@@ -156,39 +151,39 @@ func (p *Parts) noteAbove(own *adminv1.WhyHop) string {
 
 // hops returns the hops from this group down to the site.
 func (s *Server) hops(
-	ctx context.Context, view tree.HealthView, route []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
 	raw *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	d := s.Parts.Why
 	reported := func(from int) {
-		for _, g := range route[from:] {
+		for _, g := range groups[from:] {
 			hops = append(hops, d.ReportedHop(view, g, "", ref, raw))
 		}
-		hops = withSite(hops, d.ReportedHop(view, route[len(route)-1], sh.GetSite(), ref, raw))
+		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, raw))
 	}
 	if raw != nil && states.Of(s.Parts.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
 		reported(0)
-		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(route, ref)
+		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(groups, ref)
 		return hops, nil
 	}
-	if len(route) == 1 {
+	if len(groups) == 1 {
 		hop, err := s.askMember(ctx, sh.GetSite(), ref, actor)
 		if err != nil {
 			reported(0)
 			hops[len(hops)-1].Away = wording.Of(err)
 			return hops, nil
 		}
-		g := route[0]
+		g := groups[0]
 		hop.DetachedSince, hop.Parent = g.GetDetachedSince(), g.GetParent()
 		if g.GetDetachedSince() != nil {
 			hop.Link = g.GetReason()
 		}
-		return withSite([]*adminv1.WhyHop{s.ownHop(view, route[0], ref, raw)}, hop), nil
+		return withSite([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, raw)}, hop), nil
 	}
-	hops = append(hops, s.ownHop(view, route[0], ref, raw))
-	below, err := s.askBelow(ctx, route[1].GetGroup(), ref, sh.GetSite(), actor)
+	hops = append(hops, s.ownHop(view, groups[0], ref, raw))
+	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, sh.GetSite(), actor)
 	if err == nil && len(below.GetHops()) > 0 {
-		return append(hops, s.Parts.fillUnknown(view, route, sh, ref, raw, below.GetHops())...), below.GetNotes()
+		return append(hops, s.Parts.fillUnknown(view, groups, sh, ref, raw, below.GetHops())...), below.GetNotes()
 	}
 	reported(1)
 	if err != nil && hops[1].GetAway() == "" {
@@ -211,11 +206,11 @@ func (s *Server) ownHop(
 // fillUnknown replaces hops that the group below does not know by what is known here: a root that was elected just now
 // knows less than the one above.
 func (p *Parts) fillUnknown(
-	view tree.HealthView, route []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+	view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
 	raw *catalogv1.Record, hops []*adminv1.WhyHop,
 ) []*adminv1.WhyHop {
 	for i, h := range hops {
-		at := slices.IndexFunc(route, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
+		at := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
 		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || raw == nil {
 			continue
 		}
@@ -223,7 +218,7 @@ func (p *Parts) fillUnknown(
 		if i == len(hops)-1 {
 			site = sh.GetSite()
 		}
-		if known := p.Why.ReportedHop(view, route[at], site, ref, raw); states.Of(known) != states.Unknown {
+		if known := p.Why.ReportedHop(view, groups[at], site, ref, raw); states.Of(known) != states.Unknown {
 			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}
@@ -245,13 +240,9 @@ func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, ac
 	if site == s.Parts.Config.Site {
 		return s.Parts.Why.LocalHop(ctx, ref), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, whyTimeout))
+	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
-	client, err := s.Parts.Overview.Reach(ctx, site)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := client.Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
+	resp, err := s.Parts.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
 		Here: true})
 	if err != nil {
 		return nil, err
@@ -266,22 +257,10 @@ func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, ac
 func (s *Server) askBelow(
 	ctx context.Context, group string, ref catalog.Ref, site, actor string,
 ) (*adminv1.WhyResponse, error) {
-	t, ok := s.Parts.Node.Toward(group)
-	if !ok {
-		return nil, status.Errorf(codes.Unavailable, "%s is not attached here", group)
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeoutBelow(ctx, whyTimeout))
+	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
-	return adminv1.NewAdminServiceClient(t.Conn).Why(peers.OnBehalf(ctx, actor),
+	return s.Parts.Router.Group(group).Why(peers.OnBehalf(ctx, actor),
 		&adminv1.WhyRequest{Ref: ref.String(), Site: site})
-}
-
-// timeoutBelow returns how long a question to the next tier may take, so that this one can still answer without it.
-func timeoutBelow(ctx context.Context, most time.Duration) time.Duration {
-	if end, ok := ctx.Deadline(); ok {
-		return max(min(most, time.Until(end)-tierTimeout), tierTimeout/10)
-	}
-	return most
 }
 
 // addTransfer adds to this group's hop the progress of a blob that a group further down waits for. It may pass

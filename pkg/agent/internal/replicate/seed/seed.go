@@ -120,7 +120,7 @@ func (s *Service) at(ctx context.Context, site string) (seedv1.SeedServiceClient
 	if err := s.Node.CheckReplayed(); err != nil || site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
 		return nil, ctx, err
 	}
-	conn, err := s.Dial(ctx, s.Node.Catalog().Member(site).GetFabricAddress())
+	conn, err := s.Router.Peers.Conn(ctx, s.Node.Catalog().Member(site).GetFabricAddress())
 	if err != nil {
 		return nil, ctx, status.Errorf(codes.Unavailable, "%s can't be reached: %s", site, wording.Error(err))
 	}

@@ -10,11 +10,11 @@ import (
 	"sync"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -55,10 +55,9 @@ type Collector struct {
 	Names    *naming.Names
 	// Comparing reports whether the stored states may differ from the registry.
 	Comparing func() bool
-	// Reach returns a client of another member.
-	Reach  func(ctx context.Context, site string) (adminv1.AdminServiceClient, error)
-	Events *telemetry.Events
-	Logger *slog.Logger
+	Router    *route.Router
+	Events    *telemetry.Events
+	Logger    *slog.Logger
 
 	mu    sync.Mutex
 	lacks map[peer][]uint64 // the expired records that a peer is known to lack, as runs

@@ -34,8 +34,6 @@ const (
 	askTimeout = 4 * time.Minute
 )
 
-var errAway = errors.New("the group is not attached")
-
 // peer is another member, or a child group with all groups below it.
 type peer struct{ epoch, site, group string }
 
@@ -177,24 +175,12 @@ func (c *Collector) remember(snap *catalog.Snapshot, p peer, lacks []uint64) {
 func (c *Collector) ask(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(strings.Count(c.Config.Group, "/"), 5))
 	defer cancel()
-	client, err := c.clientOf(ctx, p)
-	if err != nil {
-		return nil, err
+	client := c.Router.Child(p.group)
+	if p.site != "" {
+		client = c.Router.Site(ctx, p.site)
 	}
 	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site),
 		&adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""})
 	lacks, _ := fromRuns(resp.GetRuns(), maxAsked)
 	return without(asked, without(asked, lacks)), err
-}
-
-func (c *Collector) clientOf(ctx context.Context, p peer) (adminv1.AdminServiceClient, error) {
-	if p.site != "" {
-		return c.Reach(ctx, p.site)
-	}
-	for _, t := range c.Node.Tunnels() {
-		if t.Group == p.group {
-			return adminv1.NewAdminServiceClient(t.Conn), nil
-		}
-	}
-	return nil, errAway
 }

@@ -109,13 +109,9 @@ func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, err
 
 // readAt is Read at another member.
 func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
-	client, err := r.Reach(ctx, site)
-	if err != nil {
-		return catalog.Target{}, err
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := client.Publish(peers.OnBehalf(ctx, r.actor), &adminv1.PublishRequest{Look: pin.String()})
+	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor), &adminv1.PublishRequest{Look: pin.String()})
 	if err != nil {
 		return catalog.Target{}, err
 	}

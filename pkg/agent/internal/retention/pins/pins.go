@@ -16,11 +16,11 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -63,8 +63,7 @@ type Pinner struct {
 	Content   *source.Local
 	Sites     *source.Sites
 	Publisher *publish.Publisher
-	// Reach returns a client of another member.
-	Reach func(ctx context.Context, site string) (adminv1.AdminServiceClient, error)
+	Router    *route.Router
 	// CatalogName translates the name of a repository in the registry.
 	CatalogName func(name string) (repo string, known bool)
 	// Pushed is set when a push was added to the list.

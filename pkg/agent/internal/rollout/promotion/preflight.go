@@ -15,10 +15,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -116,7 +116,7 @@ func (pl *Planner) askAllReady(
 		names[i] = site.GetSite()
 	}
 	began := time.Now()
-	answers := overview.Poll(ctx, &pl.Overview.Ready, names, readyTimeout,
+	answers := route.Poll(ctx, &pl.Overview.Ready, names, readyTimeout,
 		func(ctx context.Context, i int) (*adminv1.ReadyResponse, error) {
 			return pl.askReady(ctx, names[i], actor, needs[i])
 		})
@@ -140,11 +140,7 @@ func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*ad
 	if site == pl.Config.Site {
 		return pl.Doctor.Readiness(ctx, needs), nil
 	}
-	client, err := pl.Overview.Reach(ctx, site)
-	if err != nil {
-		return nil, err
-	}
-	return client.Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
+	return pl.Router.Site(ctx, site).Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
 }
 
 // notAsked is the check of a site that can't be asked.

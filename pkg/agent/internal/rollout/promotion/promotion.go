@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
@@ -46,6 +47,7 @@ type Doctor interface {
 type Planner struct {
 	Config    *config.Config
 	Node      Node
+	Router    *route.Router
 	Registry  *local.Registry // nil at a witness
 	Content   Content
 	Doctor    Doctor

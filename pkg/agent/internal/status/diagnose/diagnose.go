@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
@@ -26,6 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -51,7 +53,8 @@ type Doctor struct {
 	Node      *member.Member
 	Peers     *peers.Peers
 	Issuer    *issuer.Issuer
-	Sites     Sites
+	Router    *route.Router
+	Overview  *overview.Overview
 	Desired   *desired.View
 	Refs      *refs.Table
 	Spool     *store.Spool
@@ -82,12 +85,6 @@ type Doctor struct {
 	File interface {
 		Load() (*config.Config, error)
 	}
-}
-
-// Sites reaches other sites, and knows why one does not answer. *overview.Overview implements it.
-type Sites interface {
-	Reach(ctx context.Context, site string) (adminv1.AdminServiceClient, error)
-	Refused(site string) *treev1.Trouble
 }
 
 // States of a check.

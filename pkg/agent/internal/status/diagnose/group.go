@@ -173,7 +173,7 @@ func (d *Doctor) noRoot(ctx context.Context, n int) Check {
 
 // MemberUnreachable is the check of a member that can't be asked.
 func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
-	if t := d.Sites.Refused(site); t != nil {
+	if t := d.Overview.Refused(site); t != nil {
 		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
 	}
 	if detail, fix := peers.ExplainHandshake(err); detail != "" {
@@ -184,7 +184,7 @@ func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
 
 // FixUnreachable returns what a person does about a member that does not answer.
 func (d *Doctor) FixUnreachable(site string) string {
-	if t := d.Sites.Refused(site); t != nil {
+	if t := d.Overview.Refused(site); t != nil {
 		return t.GetMend()
 	}
 	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
@@ -232,12 +232,8 @@ func judgeClock(name string, least, most time.Duration) Check {
 func (d *Doctor) clockDifference(ctx context.Context, site string) (least, most time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	client, err := d.Sites.Reach(ctx, site)
-	if err != nil {
-		return 0, 0, err
-	}
 	begin := time.Now()
-	v, err := client.Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	v, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 	if err != nil {
 		return 0, 0, err
 	}

@@ -32,7 +32,7 @@ type Reported struct {
 // Confirm asks the sites that should show a ref by their reports whether they do, and corrects the state of those that
 // don't. If a site can't be asked, its state stays as it is.
 func (o *Overview) Confirm(ctx context.Context, watch bool, reported ...Reported) {
-	if o.WhyNoRoot() != "" {
+	if o.Router.WhyNoRoot() != "" {
 		return
 	}
 	silent := map[string]bool{}

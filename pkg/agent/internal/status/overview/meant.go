@@ -334,7 +334,7 @@ func (n meaning) lacked(text, at string) string {
 		return text
 	}
 	if !n.o.Node.IsRoot() {
-		if n.o.WhyNoRoot() != "" {
+		if n.o.Router.WhyNoRoot() != "" {
 			return n.tagged(text)
 		}
 		return text

@@ -3,17 +3,15 @@
 package overview
 
 import (
-	"context"
 	"slices"
 
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -37,14 +35,13 @@ type Deps struct {
 	Config   *config.Config
 	Identity *identity.Source // nil without TLS
 	Node     *member.Member
+	Router   *route.Router
 	Desired  *desired.View
 	Refs     *refs.Table
 	Registry *local.Registry // nil at a witness
 	History  Existing
 	// Manifest returns a manifest from the cache.
 	Manifest func(digest string) (store.Manifest, error)
-	// Dial returns the connection to another agent.
-	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// Explain says what an error of this site means for a ref.
 	Explain func(catalog.Ref, error) *treev1.Trouble
 	// Compare queues a ref whose tag was found to differ.
@@ -56,7 +53,7 @@ type Overview struct {
 	Deps
 
 	// Ready asks sites whether they are ready for a rollout.
-	Ready Poller
+	Ready route.Poller
 
 	shown *shown
 }
@@ -66,18 +63,6 @@ func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
 	o.shown = newShown(o.askShown)
 	return o
-}
-
-// WhyNoRoot returns why no root can be asked; empty if there is one, or if this agent is no longer a member.
-func (o *Overview) WhyNoRoot() string {
-	if r := o.Node.Roster(); r.IsRoot || r.Root != "" || o.Node.Removed() {
-		return ""
-	}
-	text := "group " + o.Config.Group + " has no root now"
-	if why := o.Node.Waiting(); why != "" {
-		text += ": " + wording.OneLine(why)
-	}
-	return text
 }
 
 // CutOff returns the group, this one or one above it, that is attached to no parent; nil if none is, as far as is
@@ -93,7 +78,7 @@ func DescribeCutOff(c *treev1.CutOff) string {
 // WhyIncomplete returns why something that is not known here may exist, as the end of a sentence; empty if this agent
 // knows everything.
 func (o *Overview) WhyIncomplete() string {
-	if why := o.WhyNoRoot(); why != "" {
+	if why := o.Router.WhyNoRoot(); why != "" {
 		return "; " + why + ", so " + o.Config.Site + " may know only a part of the catalog"
 	}
 	if c := o.CutOff(); c != nil {

@@ -114,7 +114,7 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 
 // askedForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
 func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
-	if !o.Config.Headquarters() || o.WhyNoRoot() != "" {
+	if !o.Config.Headquarters() || o.Router.WhyNoRoot() != "" {
 		return nil
 	}
 	for _, h := range o.Node.Health().Sites {

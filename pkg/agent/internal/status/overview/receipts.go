@@ -36,11 +36,7 @@ func (o *Overview) askReceipts(ctx context.Context, req *adminv1.ReceiptsRequest
 	if req.GetSite() == o.Config.Site {
 		return o.SignReceipts(ctx, req)
 	}
-	client, err := o.Reach(ctx, req.GetSite())
-	if err != nil {
-		return nil, err
-	}
-	return client.Receipts(peers.OnBehalf(ctx, "site "+o.Config.Site), req)
+	return o.Router.Site(ctx, req.GetSite()).Receipts(peers.OnBehalf(ctx, "site "+o.Config.Site), req)
 }
 
 // askShown asks a site what its registry shows now. With TLS, only the site itself can answer.

@@ -8,6 +8,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
@@ -61,7 +62,7 @@ type shown struct {
 
 	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
 	limit   *rate.Limiter
-	poller  Poller
+	poller  route.Poller
 	replies *lru.Cache[question, reply]
 }
 
@@ -127,7 +128,7 @@ func (s *shown) refresh(ctx context.Context, questions []question, known func(qu
 		}
 		sites, asked = append(sites, open[0].site), append(asked, open)
 	}
-	answers := Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
+	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
 		return nil, s.askSite(ctx, asked[i])
 	})
 	for i, a := range answers {

@@ -22,7 +22,7 @@ import (
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{AsOf: timestamppb.Now(), CutOff: o.CutOff(), NoRoot: o.WhyNoRoot(),
+	t := &adminv1.TreeResponse{AsOf: timestamppb.Now(), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot(),
 		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity))}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head

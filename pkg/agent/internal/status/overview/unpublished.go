@@ -83,7 +83,7 @@ func (o *Overview) UnlistedPushes(known tree.HealthView) []string {
 // UnreadRegistries returns the registries of headquarters that can't be read now, so that newer pushes there are not
 // known.
 func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
-	if o.WhyNoRoot() != "" {
+	if o.Router.WhyNoRoot() != "" {
 		return nil // everything here is from before, and the answer says so
 	}
 	return o.Node.Roster().Unpublished.GetUnread()

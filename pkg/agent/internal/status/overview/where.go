@@ -23,7 +23,7 @@ import (
 // Where returns the state of a ref at every site that this root knows.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
 	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.Now(),
-		CutOff: o.CutOff(), NoRoot: o.WhyNoRoot()}
+		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
 		w.Held = newestRelease(rec)
@@ -115,7 +115,7 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 // OnlySite returns the only site that has the content of a ref, if that site does not answer. It is empty if there is
 // another, or if that is not known.
 func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
-	if rec == nil || catalog.Tombstone(rec) || o.WhyNoRoot() != "" {
+	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoRoot() != "" {
 		return ""
 	}
 	view := o.Node.Health(ref)

@@ -1,4 +1,4 @@
-package overview
+package route
 
 import (
 	"context"
@@ -41,7 +41,7 @@ func TestPoll(t *testing.T) {
 			}
 			time.Sleep(timeout)
 		}
-		poll(330, 328, usual+leastGrace)
+		poll(330, 328, usual+minGrace)
 		poll(330, 329, slow)
 		poll(9, 9, timeout)
 	})

@@ -1,9 +1,4 @@
-// Package forward brings calls to the root of the group.
-//
-// The root answers most calls: it alone hears from all sites below, and its catalog has everything that was
-// acknowledged. The other members forward such calls to it, in the name of the user who called. At does that for
-// calls with one answer, Stream for a stream of answers, and Watch for a status that can be followed.
-package forward
+package route
 
 import (
 	"context"
@@ -21,45 +16,22 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
-	// WatchEvery is the shortest time between two answers of a call that follows something.
+	// WatchEvery is the shortest time between two answers of a watch.
 	WatchEvery = 250 * time.Millisecond
-	// SitesAgain is the longest time between two answers of a call that follows what sites themselves say.
+	// SitesAgain is the longest time between two answers of a watch that asks the sites themselves.
 	SitesAgain = 5 * time.Second
 	// electedTimeout bounds how long a call waits for a member that was elected, and still applies what was committed.
 	electedTimeout = 5 * time.Second
-	// electionTimeout bounds how long a call waits while a root is elected: after the last one failed, this member still names it for
-	// a moment. Without any root, only changes of the catalog wait; questions are answered with what is known here.
+	// electionTimeout bounds how long a call waits for an election. After a root has failed, this member still names
+	// it for a moment. Without any root, only changes of the catalog wait. Queries get what is known here.
 	electionTimeout = 10 * time.Second
-	// rootTimeout bounds how long a call waits for a root, if it does.
+	// rootTimeout bounds how long a call waits for a root if Call.wait is set.
 	rootTimeout = 20 * time.Second
 )
-
-// Node is this site's member of its group. *member.Member implements it.
-type Node interface {
-	IsRoot() bool
-	Roster() tree.Roster
-	Removed() bool
-	RemovedReason() string
-	Sync(context.Context) error
-	Watch() (changed <-chan struct{}, stop func())
-	WatchHealth() (changed <-chan struct{}, stop func())
-	WatchRoster() (changed <-chan struct{}, stop func())
-}
-
-// Root finds the root of this agent's group.
-type Root struct {
-	Config *config.Config
-	Node   Node
-	// Dial returns the connection to another member.
-	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
-	// WhyNoRoot returns why the group has no root; empty: it has one.
-	WhyNoRoot func() string
-}
 
 // Call says what a call needs of the root.
 type Call struct {
@@ -75,17 +47,18 @@ type Call struct {
 	elects bool
 	// repeats: the call changes nothing, so it is repeated if the root has changed.
 	repeats bool
-	// again: a status that is followed is also made again after this time, since not all that it shows is reported here.
-	again time.Duration
+	// refresh: a watch also sends its status after this time, since sites do not report every change.
+	refresh time.Duration
 }
 
+// The kinds of calls.
 var (
 	Ask           = Call{once: true}
 	Explain       = Call{once: true, repeats: true}
 	ReadCatalog   = Call{current: true}
 	ChangeCatalog = Call{current: true, once: true, elects: true}
 	ChangeMembers = Call{once: true, wait: true}
-	ReadSites     = Call{current: true, again: SitesAgain}
+	ReadSites     = Call{current: true, refresh: SitesAgain}
 )
 
 // rootError means that the root was not found, so that nothing was asked and nothing was done.
@@ -104,10 +77,9 @@ func (e rootError) GRPCStatus() *status.Status {
 // WithoutRoot reports whether a call failed because the root was not found.
 func WithoutRoot(err error) bool { return errors.As(err, new(rootError)) }
 
-// At answers a call at the root: with here if this member is the root, or else by forwarding it.
-func At[Req, Res any](
-	ctx context.Context, r *Root, actor string, how Call, req *Req,
-	call func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error),
+// AtRoot answers a call at the root: with here if this member is the root, or else by forwarding it.
+func AtRoot[Req, Res any](
+	ctx context.Context, r *Router, actor string, how Call, req *Req, call Method[Req, Res],
 	here func(context.Context) (*Res, error),
 ) (*Res, error) {
 	if how.wait {
@@ -117,7 +89,7 @@ func At[Req, Res any](
 	}
 	for begin := time.Now(); ; {
 		var res *Res
-		root, err := r.Find(ctx, how)
+		root, err := r.Root(ctx, how)
 		switch {
 		case err != nil:
 		case root != nil:
@@ -133,15 +105,13 @@ func At[Req, Res any](
 	}
 }
 
-// Stream is At for calls with a stream of answers.
-func Stream[Req, Res any](
-	r *Root, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
-	call func(adminv1.AdminServiceClient, context.Context, *Req,
-		...grpc.CallOption) (grpc.ServerStreamingClient[Res], error),
-	here func() error,
+// StreamAtRoot is AtRoot for calls with a stream of answers.
+func StreamAtRoot[Req, Res any](
+	r *Router, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], here func() error,
 ) error {
 	ctx := stream.Context()
-	root, err := r.Find(ctx, how)
+	root, err := r.Root(ctx, how)
 	switch {
 	case err != nil:
 		return err
@@ -155,16 +125,14 @@ func Stream[Req, Res any](
 // errRootChanged ends the answers of this member, since another one gives them now.
 var errRootChanged = errors.New("the root changed")
 
-// Watch is Stream for a status that show sends: once, or with watch whenever something changes. While the
+// WatchAtRoot is StreamAtRoot for a status that show sends: once, or with watch whenever something changes. While the
 // group has no root, this member shows what it knows itself, and why there is no root.
-func Watch[Req, Res any](
-	r *Root, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
-	call func(adminv1.AdminServiceClient, context.Context, *Req,
-		...grpc.CallOption) (grpc.ServerStreamingClient[Res], error),
-	show func(noRoot string) error,
+func WatchAtRoot[Req, Res any](
+	r *Router, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], show func(noRoot string) error,
 ) error {
 	here := func(alone bool) error {
-		return r.Repeat(stream.Context(), watch, how.again, func() error {
+		return r.Repeat(stream.Context(), watch, how.refresh, func() error {
 			noRoot := r.WhyNoRoot()
 			if alone != (noRoot != "") || !alone && !r.Node.IsRoot() {
 				return errRootChanged
@@ -177,7 +145,7 @@ func Watch[Req, Res any](
 		})
 	}
 	for {
-		err := Stream(r, actor, how, req, stream, call, func() error { return here(false) })
+		err := StreamAtRoot(r, actor, how, req, stream, call, func() error { return here(false) })
 		if WithoutRoot(err) && r.WhyNoRoot() != "" {
 			err = here(true)
 		}
@@ -228,13 +196,13 @@ func RelayUp[Req, Res any](
 	return from.SendAndClose(res)
 }
 
-// Find returns a client of the root, or nil if this member is the root. All errors are a rootError.
-func (r *Root) Find(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
+// Root returns a client of the root, or nil if this member is the root. All errors are a rootError.
+func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
 	for begin := time.Now(); ; {
 		conn, err := r.dialRoot(ctx)
 		var root adminv1.AdminServiceClient
 		if conn != nil {
-			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !answers(ctx, conn) && wait.Sleep(ctx, WatchEvery) {
+			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !connects(ctx, conn) && wait.Sleep(ctx, WatchEvery) {
 				continue
 			}
 			root = adminv1.NewAdminServiceClient(conn)
@@ -257,8 +225,8 @@ func (r *Root) Find(ctx context.Context, how Call) (adminv1.AdminServiceClient, 
 	}
 }
 
-// answers reports whether a connection can be used, or is being made for a few seconds.
-func answers(ctx context.Context, conn grpc.ClientConnInterface) bool {
+// connects reports whether a connection is ready. It waits a few seconds for one that is being made.
+func connects(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	c, ok := conn.(*grpc.ClientConn)
 	if !ok {
 		return true
@@ -281,7 +249,7 @@ func answers(ctx context.Context, conn grpc.ClientConnInterface) bool {
 }
 
 // dialRoot returns a connection to the member that is the root now, or nil if it is this one.
-func (r *Root) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
+func (r *Router) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
 	roster, err := r.electedRoster(ctx)
 	switch {
 	case err != nil:
@@ -293,21 +261,17 @@ func (r *Root) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
 	case roster.RootAddr == "":
 		return nil, r.noRoot()
 	}
-	conn, err := r.Dial(ctx, roster.RootAddr)
-	if err != nil {
-		return nil, status.Error(codes.Unavailable, wording.Error(err))
-	}
-	return conn, nil
+	return r.dial(ctx, roster.RootAddr)
 }
 
-func (r *Root) noRoot() error {
+func (r *Router) noRoot() error {
 	return status.Errorf(codes.Unavailable,
 		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
 }
 
 // electedRoster returns the roster. If this member was elected and does not act as the root yet, it waits for that:
 // otherwise it would forward calls to itself.
-func (r *Root) electedRoster(ctx context.Context) (tree.Roster, error) {
+func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 	t := time.NewTimer(electedTimeout)
@@ -329,7 +293,7 @@ func (r *Root) electedRoster(ctx context.Context) (tree.Roster, error) {
 }
 
 // Sync waits until the catalog here has everything that was acknowledged before the call.
-func (r *Root) Sync(ctx context.Context) error {
+func (r *Router) Sync(ctx context.Context) error {
 	sctx, cancel := context.WithTimeout(ctx, electedTimeout)
 	defer cancel()
 	err := r.Node.Sync(sctx)
@@ -347,11 +311,11 @@ func (r *Root) Sync(ctx context.Context) error {
 		r.Config.Group, wording.Error(err))
 }
 
-// Repeat calls show once, or with watch whenever something has changed, and also after the time again if that is not 0.
-func (r *Root) Repeat(ctx context.Context, watch bool, again time.Duration, show func() error) error {
+// Repeat calls show once. With watch, it also calls it after each change, and at the interval refresh unless that is 0.
+func (r *Router) Repeat(ctx context.Context, watch bool, refresh time.Duration, show func() error) error {
 	var tick <-chan time.Time
-	if watch && again > 0 {
-		t := time.NewTicker(again)
+	if watch && refresh > 0 {
+		t := time.NewTicker(refresh)
 		defer t.Stop()
 		tick = t.C
 	}

@@ -1,4 +1,4 @@
-package overview
+package route
 
 import (
 	"context"
@@ -10,13 +10,13 @@ import (
 const (
 	// askedAtOnce bounds the sites that one poll asks at the same time.
 	askedAtOnce = 512
-	// leastGrace is how long a poll waits at least for its last sites.
-	leastGrace = 200 * time.Millisecond
+	// minGrace is the minimum time that a poll waits for its last sites.
+	minGrace = 200 * time.Millisecond
 )
 
 // Poller asks many sites the same kind of question for a person who waits. The zero value is ready.
 //
-// Among hundreds of sites, one often hangs. So when nine in ten have answered, a poll gives the others as long again,
+// Among hundreds of sites, one often hangs. So when nine in ten have answered, a poll waits for the same time once more,
 // and then returns without them. Their questions stay open. A site that answers after all is slow, not gone, and the
 // next poll waits for it.
 type Poller struct {
@@ -67,7 +67,7 @@ func Poll[R any](
 		var late <-chan time.Time
 		if left <= len(sites)/10 {
 			if enough == 0 {
-				enough = time.Since(began) + max(time.Since(began), leastGrace)
+				enough = time.Since(began) + max(time.Since(began), minGrace)
 			}
 			until := enough
 			for i, site := range sites {

@@ -1,0 +1,49 @@
+package route
+
+import (
+	"context"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+)
+
+// noRoute returns a client whose calls all fail.
+func noRoute(code codes.Code, format string, args ...any) adminv1.AdminServiceClient {
+	return adminv1.NewAdminServiceClient(failedConn{status.Errorf(code, format, args...)})
+}
+
+// failedConn is a connection that could not be made.
+type failedConn struct{ err error }
+
+func (c failedConn) Invoke(context.Context, string, any, any, ...grpc.CallOption) error { return c.err }
+
+func (c failedConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, c.err
+}
+
+// whyAbsent returns why an agent is missing from an answer.
+func whyAbsent(err error) string {
+	if status.Code(err) == codes.Unimplemented {
+		return "its agent is too old; upgrade it"
+	}
+	return wording.Of(err)
+}
+
+// changeError converts the error of a change that was sent to a child group. The result names the group that refused.
+func changeError(child string, err error) error {
+	code, text := status.Code(err), wording.Of(err)
+	switch {
+	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
+		return status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
+			"or thaw, you can also ask one of them", child)
+	case !strings.HasPrefix(text, child): // otherwise a group further down has added the name
+		text = child + ": " + text
+	}
+	return status.Error(code, text)
+}
