@@ -24,7 +24,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -129,7 +128,7 @@ func testActors(t *testing.T) {
 	eventually(t, "a call of the page", func() error {
 		_, err := f.hq.guard(guard.Login).Do(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{},
 			func(ctx context.Context, req any) (any, error) {
-				return (&admin.Server{Parts: f.hq.admin, Local: true}).SetPolicies(ctx, req.(*adminv1.SetPoliciesRequest))
+				return f.hq.admin.SetPolicies(ctx, req.(*adminv1.SetPoliciesRequest))
 			})
 		return err
 	})
@@ -144,7 +143,7 @@ func testActorsAgents(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	sites := []*joined{f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b")}
 	eventually(t, "roles apply at headquarters", func() error {
-		_, err := (&admin.Server{Parts: f.hq.admin, Local: true}).SetAccess(t.Context(), &adminv1.SetAccessRequest{
+		_, err := f.hq.admin.SetAccess(t.Context(), &adminv1.SetAccessRequest{
 			Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"alice"}}}}})
 		return err
 	})

@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -20,7 +19,7 @@ func TestEvents_Follow(t *testing.T) { inWorld(t, testEventsFollow) }
 
 func testEventsFollow(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	for _, req := range []*adminv1.EventsRequest{{Of: "team/app:1"}, {Of: "team/app", Follow: true}, {Of: "nowhere", Follow: true}, {Of: "Team:1", Follow: true}} {
 		if err := s.Events(req, &sent[adminv1.EventsResponse]{ctx: t.Context()}); status.Code(err) != codes.NotFound {
 			t.Errorf("%v: %v", req, err)

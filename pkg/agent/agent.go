@@ -161,7 +161,9 @@ type Agent struct {
 	health           *report.Health
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
-	admin            *admin.Parts
+	admin            *admin.Server // for the agent itself, without a guard
+	listenerAdmin    *admin.Server
+	tunnelAdmin      *admin.Server
 	seed             *seed.Service
 	page             *webpage.Server
 	readers          *readers.Readers // nil: everybody reads the page

@@ -11,7 +11,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -28,7 +27,7 @@ func testPromoteChecks(t *testing.T) {
 	hq.shows("app/web:1", hq.push("app/web:1"))
 	hq.state("app/web:1", "")
 	start := func(url string, dry bool) (*adminv1.StartRolloutResponse, error) {
-		return (&admin.Server{Parts: hq.admin, Local: true}).StartRollout(t.Context(), &adminv1.StartRolloutRequest{
+		return hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{
 			Refs: []string{"app/web:1"}, As: "stable", DryRun: dry, PlanName: "p.yaml",
 			Plan: fmt.Appendf(nil, "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec:\n  waves:\n"+
 				"  - {name: all, groups: [hq], gates: {before: [{check: {url: %q}}]}}\n", url),

@@ -13,7 +13,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -200,14 +199,14 @@ func testAnnouncedAndAskedFor(t *testing.T) {
 	c := newCounting(t, reg.url)
 	a := startHeadquarters(t, c)
 	<-a.Checks.FirstSweep()
-	s := &admin.Server{Parts: a.admin, Local: true}
+	s := a.admin
 	for what, ask := range map[string]func(catalog.Ref) (string, error){
 		"publish": func(ref catalog.Ref) (string, error) {
 			rec, err := s.PublishHere(t.Context(), ref, "", "somebody")
 			return catalog.TagDigest(rec), err
 		},
 		"promote": func(ref catalog.Ref) (string, error) {
-			items, _, err := s.Planner().Items(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref.String()}}, "somebody")
+			items, _, err := s.Planner.Items(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref.String()}}, "somebody")
 			if err != nil {
 				return "", err
 			}

@@ -24,7 +24,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
@@ -220,7 +219,7 @@ func testRenewRemoved(t *testing.T) {
 	second.voters(2)
 	for at, s := range map[*joined]*joined{gd: second, f.hq: all[2]} {
 		eventually(t, s.Config.Site+" is removed", func() error {
-			_, err := (&admin.Server{Parts: at.admin, Local: true}).RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: s.Config.Site})
+			_, err := at.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: s.Config.Site})
 			return err
 		})
 		eventually(t, s.Config.Site+" gets no certificate", func() error {

@@ -8,7 +8,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 )
@@ -37,7 +36,7 @@ func testCloned(t *testing.T) {
 		if s := where(); s.GetState() != "unknown" || !namesBoth(s.GetReason()) {
 			return fmt.Errorf("where: %v", s)
 		}
-		why, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(),
+		why, err := hq.admin.Why(t.Context(),
 			&adminv1.WhyRequest{Ref: ref.String(), Site: city.Config.Site})
 		if why.GetState() != "unknown" || why.GetExactCause() != causes.CauseCloned || !namesBoth(why.GetAnswer()) {
 			return fmt.Errorf("why: %v, %v", why, err)

@@ -7,7 +7,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,7 +16,7 @@ func TestRollback_CommonImage(t *testing.T) { inWorld(t, testRollbackCommonImage
 
 func testRollbackCommonImage(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	for _, ref := range []string{"prod/cache:1", "prod/web:1", "prod/pay:1"} {
 		hq.push(ref)
@@ -52,7 +51,7 @@ func TestRollback_OtherProduct(t *testing.T) { inWorld(t, testRollbackOtherProdu
 
 func testRollbackOtherProduct(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	digest := hq.push("prod/ingress:1")
 	hq.push("prod/mall:1")

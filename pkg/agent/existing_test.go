@@ -11,8 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 )
 
 // listing collects what a publish streams.
@@ -31,7 +29,7 @@ func (s *listing) Send(r *adminv1.PublishResponse) error {
 
 func (m *master) listExisting(patterns ...string) (refs []string, err error) {
 	s := &listing{ctx: m.t.Context()}
-	err = (&admin.Server{Parts: m.admin, Local: true}).Publish(&adminv1.PublishRequest{Existing: true, Repositories: patterns}, s)
+	err = m.admin.Publish(&adminv1.PublishRequest{Existing: true, Repositories: patterns}, s)
 	for _, r := range s.all {
 		if r.GetRef() != "" {
 			refs = append(refs, r.GetRef())
@@ -69,13 +67,13 @@ func testExisting(t *testing.T) {
 	if _, err := m.listExisting("app/["); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a malformed pattern: %v", err)
 	}
-	_, err := (&admin.Server{Parts: m.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/api:1", Site: "hq-a"})
+	_, err := m.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/api:1", Site: "hq-a"})
 	if want := "it was in the registry of hq-a before fanout; to publish it: fanoutctl publish app/api:1"; err == nil ||
 		!strings.Contains(err.Error(), want) {
 		t.Errorf("why reports %v", err)
 	}
 	s := &listing{ctx: t.Context()}
-	must(t, (&admin.Server{Parts: m.admin, Local: true}).Publish(&adminv1.PublishRequest{Ref: "app/api:1"}, s))
+	must(t, m.admin.Publish(&adminv1.PublishRequest{Ref: "app/api:1"}, s))
 	if refs, err := m.listExisting(); err != nil || !slices.Equal(refs, []string{"app/web:1", "tools/lint:1"}) {
 		t.Errorf("after a publish listed are %v, %v", refs, err)
 	}

@@ -12,7 +12,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -44,7 +43,7 @@ func TestFaults_Stored(t *testing.T) { inWorld(t, testFaultsStored) }
 
 func testFaultsStored(t *testing.T) {
 	f, ctx := newIssuing(t, time.Hour), t.Context()
-	server := &admin.Server{Parts: f.hq.admin, Local: true}
+	server := f.hq.admin
 	store := func(c *catalogv1.Change) {
 		eventually(t, "the change is stored", func() error { return f.hq.member.Change(ctx, "alice", c) })
 	}

@@ -14,7 +14,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -83,7 +82,7 @@ func testFreeze(t *testing.T) {
 		return nil
 	})
 	for _, frozen := range []bool{true, false} { // the second request reports that nothing is frozen
-		r, err := (&admin.Server{Parts: gd.admin, Local: true}).SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Thaw: true})
+		r, err := gd.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Thaw: true})
 		if err != nil || r.GetThawed() != frozen || r.GetFreeze() != nil {
 			t.Errorf("thawed, %t: %v %v", frozen, r, err)
 		}
@@ -112,7 +111,7 @@ func testFreezeFromAbove(t *testing.T) {
 		var resp *adminv1.SetFreezeResponse
 		eventually(t, "a freeze of the city", func() (err error) {
 			req.Group = "hq/gd/sz/"
-			resp, err = (&admin.Server{Parts: hq.admin, Local: true}).SetFreeze(t.Context(), req)
+			resp, err = hq.admin.SetFreeze(t.Context(), req)
 			return err
 		})
 		return resp
@@ -163,7 +162,7 @@ func testFreezeNewerPolicy(t *testing.T) {
 	gd.state("prod/web:1", "held")
 	for group, want := range map[string]string{"hq/gd": "1 prod/web:2", "hq": "2 prod/web:1"} {
 		eventually(t, "a freeze of "+group, func() error {
-			r, err := (&admin.Server{Parts: hq.admin, Local: true}).SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
+			r, err := hq.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
 				Group: group, Reason: "the fair", Until: timestamppb.New(time.Now().Add(time.Hour))})
 			if err != nil {
 				return err

@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -45,7 +44,7 @@ func testHoldsCopied(t *testing.T) {
 		if !undo {
 			req.Sites, req.Repositories = []string{s.Config.Site}, []string{"app/**"}
 		}
-		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
+		if _, err := hq.admin.TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the site knows", func() error {

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -41,7 +40,7 @@ func testIncomplete(t *testing.T) {
 		arm := index(repo)
 		digest, ref := cmp.Or(c.digest, arm), at(repo+":1")
 		hq.request(http.MethodDelete, "/v2/"+repo+"/"+c.kind+"/"+digest, "", nil)
-		_, err := (&admin.Server{Parts: hq.admin}).PublishHere(t.Context(), ref, "", "user/test")
+		_, err := hq.admin.PublishHere(t.Context(), ref, "", "user/test")
 		want := strings.ReplaceAll(c.want, "%s", digest)
 		if !errors.As(err, new(*causes.IncompleteError)) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", ref, err, want)
@@ -68,7 +67,7 @@ func testPublishPartMissing(t *testing.T) {
 	g.refuses(func(r *http.Request) bool {
 		return r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/manifests/sha256:")
 	})
-	_, err = (&admin.Server{Parts: hq.admin}).PublishHere(t.Context(), at("app/a:1"), "", "user/test")
+	_, err = hq.admin.PublishHere(t.Context(), at("app/a:1"), "", "user/test")
 	if st := status.Convert(err); st.Code() != codes.FailedPrecondition ||
 		!strings.Contains(st.Message(), "lacks the manifest sha256:") ||
 		!strings.Contains(st.Message(), "push the image again") {

@@ -23,7 +23,7 @@ import (
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )
 
-func (f *issuing) server() *admin.Server { return &admin.Server{Parts: f.hq.admin, Local: true} }
+func (f *issuing) server() *admin.Server { return f.hq.admin }
 
 // joinWithHosts lets a site join whose embedded registry serves its network. The token ends after a minute.
 func (f *issuing) joinWithHosts(group, site string, hosts ...string) *joined {

@@ -24,7 +24,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -99,7 +98,7 @@ func (f *issuing) token(group, site string, valid time.Duration, hosts ...string
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
 	eventually(f.t, "a token for "+site, func() (err error) {
-		r, err = (&admin.Server{Parts: f.hq.admin, Local: true}).CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{
+		r, err = f.hq.admin.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{
 			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid), RegistryHosts: hosts})
 		return err
 	})
@@ -282,7 +281,7 @@ func testRenew(t *testing.T) {
 func (f *issuing) revoke(req *adminv1.RevokeRequest) {
 	f.t.Helper()
 	tick(f.t)
-	if _, err := (&admin.Server{Parts: f.hq.admin, Local: true}).Revoke(f.t.Context(), req); err != nil {
+	if _, err := f.hq.admin.Revoke(f.t.Context(), req); err != nil {
 		f.t.Fatal(err)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
@@ -64,7 +63,7 @@ func testManyPending(t *testing.T) {
 		t.Errorf("the oldest ref: %v", s)
 	}
 	all := &sent[adminv1.PendingResponse]{ctx: t.Context()}
-	must(t, (&admin.Server{Parts: hq.admin, Local: true}).Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all))
+	must(t, hq.admin.Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all))
 	var refs []*adminv1.PendingAtSite
 	for _, r := range all.all {
 		refs = append(refs, r.GetRefs()...)

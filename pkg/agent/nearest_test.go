@@ -13,8 +13,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 )
 
 // sent collects the responses of a call.
@@ -44,7 +42,7 @@ func testOtherKinds(t *testing.T) {
 		}
 		return nil
 	})
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	why := func(ref, site string) error {
 		_, err := s.Why(t.Context(), &adminv1.WhyRequest{Ref: ref, Site: site})
 		return err

@@ -8,7 +8,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -32,7 +31,7 @@ func testOpenAccess(t *testing.T) {
 	set := func(table *catalogv1.Access) (now *catalogv1.Access) {
 		t.Helper()
 		eventually(t, "the table applies", func() error { // refused until the new root knows the version of each member
-			r, err := (&admin.Server{Parts: s.admin, Local: true}).SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: table})
+			r, err := s.admin.SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: table})
 			now = r.GetAccess()
 			return err
 		})

@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -47,11 +48,6 @@ func (a *Agent) buildAdmin() (err error) {
 		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: a.history.Existing.Images.Load,
 		Unpublished: a.refs.AllUnpublished,
 	}
-	why := &diagnose.Why{
-		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
-		Refs: a.refs, Explainer: a.explainer, ReadManifest: a.content.ReadManifest, Fetches: a.sites.Fetcher.Active,
-		Compare: func(ref catalog.Ref) { a.Queue.Add(queue.KeyOf(ref)) },
-	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
 		Comparing: a.sweeper.Comparing, Router: a.router, Events: a.Events, Logger: a.Logger,
@@ -62,24 +58,72 @@ func (a *Agent) buildAdmin() (err error) {
 		Content: a.content, Sites: a.sites, Publisher: a.publisher, Router: a.router, Pushed: wait.NewNotifier(),
 		CatalogName: a.Names.CatalogName, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
 	}
-	a.admin = &admin.Parts{
-		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member,
-		Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
-		Router: a.router, Calls: a.Calls.Calls, Policies: a.faults.Policies, CatalogName: a.Names.CatalogName,
-		Stored: a.refs.Stored, Reserve: a.Queue.Reserve, Expiry: a.expiry, Pins: a.pins,
-		Links:   a.links,
-		Auditor: a.auditor, Doctor: a.doctor, Why: why, History: a.history, Issuer: authority, Overview: a.overview,
-		Publisher: a.publisher, Explainer: a.explainer, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
-	}
-	a.admin.Budgets = &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
+	a.buildAdminServers(authority)
 	a.seed = &seed.Service{Overview: a.overview, Content: &source.Server{Sites: a.sites, Desired: a.desired}, Events: a.Events}
-	itself := &admin.Server{Parts: a.admin, Local: true}
-	a.issuer = &issuer.Service{Issuer: authority, Groups: itself}
-	page := webpage.Config{Fabric: admin.Page{Server: itself}, Logger: a.Logger, Registerer: a.Metrics}
+	a.issuer = &issuer.Service{Issuer: authority, Groups: a.admin}
+	page := webpage.Config{Fabric: admin.Page{Server: a.admin}, Logger: a.Logger, Registerer: a.Metrics}
 	if a.Login != nil {
-		a.readers = readers.New(a.Login, admin.Page{Server: itself}, a.guard(guard.Login), a.Config)
+		a.readers = readers.New(a.Login, admin.Page{Server: a.admin}, a.guard(guard.Login), a.Config)
 		page.Readers = a.readers
 	}
 	a.page, err = webpage.New(page)
 	return err
+}
+
+// buildAdminServers creates the admin service for each kind of caller: the agent itself, its listeners, and the tunnel.
+func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
+	why := &diagnose.Why{
+		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
+		Refs: a.refs, Explainer: a.explainer, ReadManifest: a.content.ReadManifest, Fetches: a.sites.Fetcher.Active,
+		Compare: func(ref catalog.Ref) { a.Queue.Add(queue.KeyOf(ref)) },
+	}
+	// These two have locks, which all servers must share.
+	commands := &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
+	releases := new(promotion.Turns)
+
+	server := func(base *admin.Base) *admin.Server {
+		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
+		publishing := &admin.PublishHandlers{
+			Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.Queue,
+			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,
+			Groups: groups, Explainer: a.explainer, Tracer: a.spans(),
+		}
+		planner := &promotion.Planner{
+			Config: a.Config, Node: a.member, Router: a.router, Registry: a.registry, Content: a.content,
+			Desired: a.desired, Faults: a.faults, Names: a.Names, Publisher: a.publisher, Doctor: a.doctor,
+			Overview: a.overview, Explainer: a.explainer, Events: a.Events,
+			Look: publishing.LookAt, Publish: publishing.PublishAt,
+		}
+		return &admin.Server{
+			AccessHandlers: &admin.AccessHandlers{
+				Base: base, Env: a.env, Identity: a.Identity, CallLog: a.Calls, Issuer: authority, Groups: groups,
+			},
+			CatalogHandlers: &admin.CatalogHandlers{Base: base, Env: a.env, Desired: a.desired, Faults: a.faults},
+			EventHandlers:   &admin.EventHandlers{Base: base},
+			GroupHandlers:   groups,
+			LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: commands, Traffic: a.links},
+			PublishHandlers: publishing,
+			RecordHandlers: &admin.RecordHandlers{
+				Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
+				Auditor: a.auditor, Publisher: a.publisher, Explainer: a.explainer, Tracer: a.spans(),
+			},
+			RolloutHandlers: &admin.RolloutHandlers{
+				Base: base, Env: a.env, Planner: planner, Releases: releases, Tracer: a.spans(),
+			},
+			SiteHandlers: &admin.SiteHandlers{
+				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry,
+			},
+			StatusHandlers: &admin.StatusHandlers{
+				Base: base, Desired: a.desired, Content: a.content, Fetcher: a.sites.Fetcher, Diagnosis: why,
+				Groups: groups, Explainer: a.explainer,
+			},
+		}
+	}
+	base := admin.Base{
+		Config: a.Config, Node: a.member, Router: a.router, Overview: a.overview, Events: a.Events, Logger: a.Logger,
+		TLS: a.Identity != nil,
+	}
+	local, tunnel := base, base
+	local.Local, tunnel.Tunnel = true, true
+	a.admin, a.listenerAdmin, a.tunnelAdmin = server(&local), server(&base), server(&tunnel)
 }

@@ -14,7 +14,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -24,7 +23,7 @@ func TestRollout_NewTag(t *testing.T) { inWorld(t, testRolloutNewTag) }
 
 func testRolloutNewTag(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	refs := []string{"prod/cache:1", "prod/db:1", "prod/web:1"}
 	for _, ref := range refs {
@@ -50,7 +49,7 @@ func TestPromote_Fix(t *testing.T) { inWorld(t, testPromoteFix) }
 
 func testPromoteFix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	for _, ref := range []string{"prod/web:1", "prod/api:1", "prod/api:2"} {
 		hq.push(ref)
@@ -126,7 +125,7 @@ func TestPromote_RefusedByGate(t *testing.T) { inWorld(t, testPromoteRefusedByGa
 func testPromoteRefusedByGate(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := tree["hq"]
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	hq.stage("prod/**")
 	hq.push("prod/web:1")
 	tree["hq/gd"].state("prod/web:1", "held")
@@ -165,7 +164,7 @@ func TestPromote_RolledBack(t *testing.T) { inWorld(t, testPromoteRolledBack) }
 
 func testPromoteRolledBack(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/lab")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	hq.push("prod/web:1")
 	for _, group := range []string{"hq/gd", "hq/lab"} {
@@ -175,7 +174,7 @@ func testPromoteRolledBack(t *testing.T) {
 	hq.ends("r1", catalog.RolloutSucceeded)
 	hq.steer("r1", catalog.SteerRollback)
 	hq.ends("r1", catalog.RolloutRolledBack)
-	plans := hq.s.Planner()
+	plans := hq.s.Planner
 	plans.Look = func(context.Context, string, catalog.Ref, string) (*adminv1.PublishResponse, error) {
 		return nil, status.Error(codes.DeadlineExceeded, "it hangs")
 	}
@@ -210,7 +209,7 @@ func TestPromote_Unchanged(t *testing.T) { inWorld(t, testPromoteUnchanged) }
 
 func testPromoteUnchanged(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	for _, ref := range []string{"prod/cache:1", "prod/web:1", "prod/pay:1"} {
 		hq.push(ref)

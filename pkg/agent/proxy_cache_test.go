@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -51,11 +50,11 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	if _, published := hq.Node.Catalog().Get(catalog.Ref{Repository: "upstream/app", Tag: "1"}); published {
 		t.Error("what a proxy cache shows was taken for a push")
 	}
-	refused := (&admin.Server{Parts: hq.admin, Local: true}).Publish(&adminv1.PublishRequest{Ref: "upstream/app:1"}, &listing{ctx: t.Context()})
+	refused := hq.admin.Publish(&adminv1.PublishRequest{Ref: "upstream/app:1"}, &listing{ctx: t.Context()})
 	if status.Code(refused) != codes.NotFound || !strings.Contains(refused.Error(), "upstream/app:1 is in a proxy-cache project") {
 		t.Errorf("publish: %v", refused)
 	}
-	if found, err := (&admin.Server{Parts: hq.admin, Local: true}).Look(t.Context(), "upstream/app:1"); err != nil || found.GetFound() != promotion.FoundNothing {
+	if found, err := hq.admin.Look(t.Context(), "upstream/app:1"); err != nil || found.GetFound() != promotion.FoundNothing {
 		t.Errorf("a promotion finds %v, %v", found, err)
 	}
 	for name, h := range map[string]*harbortest.Harbor{"the site": atSite, "headquarters": atHQ} {

@@ -17,7 +17,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 )
 
@@ -38,7 +37,7 @@ func testWhereFindsPush(t *testing.T) {
 		}
 		return nil
 	})
-	s := &admin.Server{Parts: m.admin, Local: true}
+	s := m.admin
 	where := func(ref string) (*adminv1.WhereResponse, error) {
 		out := &whereStream{}
 		err := s.Where(&adminv1.WhereRequest{Ref: ref}, out)
@@ -81,7 +80,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 		}
 		return nil
 	})
-	s := &admin.Server{Parts: m.admin, Local: true}
+	s := m.admin
 	where := func() error { return s.Where(&adminv1.WhereRequest{Ref: "app/new:1"}, &whereStream{}) }
 	why := func() error {
 		req := &adminv1.WhyRequest{Ref: "app/new:1", Site: "hq"} // a group
@@ -134,7 +133,7 @@ func testImagesFindsPushes(t *testing.T) {
 	m.cfg.Sweep.Interval = time.Hour
 	m.start().ready()
 	m.leaves("app/new:0")
-	s := &admin.Server{Parts: m.admin, Local: true}
+	s := m.admin
 	lists := func(want ...string) {
 		t.Helper()
 		out := &imageStream{}
@@ -171,7 +170,7 @@ func testImagesHeld(t *testing.T) {
 	digest := hq.push("prod/web:1")
 	gd.state("prod/web:1", "held")
 	images := func() (all []*adminv1.ImagesResponse) {
-		_ = gd.admin.Overview.Images(t.Context(), nil, func(*catalogv1.Record) int64 { return 0 },
+		_ = gd.overview.Images(t.Context(), nil, func(*catalogv1.Record) int64 { return 0 },
 			func(x *adminv1.ImagesResponse) error { all = append(all, x); return nil })
 		return all
 	}

@@ -11,7 +11,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
@@ -63,7 +62,7 @@ func testPreflightAsksTheSites(t *testing.T) {
 			}},
 		}, "ann")
 		out := map[string]*adminv1.PreflightSite{}
-		for _, p := range (&admin.Server{Parts: hq.admin, Local: true}).Planner().Preflight(t.Context(), r, "ann") {
+		for _, p := range hq.admin.Planner.Preflight(t.Context(), r, "ann") {
 			out[p.GetGroup()] = p
 		}
 		return out

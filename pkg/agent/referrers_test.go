@@ -9,7 +9,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -115,7 +114,7 @@ func testReferrersAfterPromotion(t *testing.T) {
 	img := hq.putArtifact("stage/app", "1", nil, right([]byte("an image")))
 	gd.shows("stage/app:1", img.GetDigest())
 	gd.shows("stage/app:1", hq.putArtifact("stage/app", "1", nil, right([]byte("a newer image"))).GetDigest())
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	first, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"stage/app:1@" + img.GetDigest()}, To: "prod/app", As: "live"})
 	must(t, err)
 	gd.shows("prod/app:live", img.GetDigest())

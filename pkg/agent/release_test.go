@@ -63,7 +63,7 @@ type releasing struct {
 
 func newReleasing(t *testing.T) *releasing {
 	hq := runTree(t, nil, "hq")["hq"]
-	r := &releasing{hq, &admin.Server{Parts: hq.admin, Local: true}}
+	r := &releasing{hq, hq.admin}
 	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: held}\nspec:\n  waves:\n  - {name: all, groups: [hq], gates: {before: [approval: {}]}}\n"
 	stored, err := r.s.SetPlan(t.Context(), &adminv1.SetPlanRequest{File: []byte(plan)})
 	if err != nil || len(stored.GetPlans()) != 1 || len(stored.GetWarnings()) > 0 {
@@ -346,7 +346,7 @@ func TestRelease_OtherNotes(t *testing.T) { inWorld(t, testReleaseOtherNotes) }
 
 func testReleaseOtherNotes(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
-	hq := releasing{tree["hq"], &admin.Server{Parts: tree["hq"].admin, Local: true}}
+	hq := releasing{tree["hq"], tree["hq"].admin}
 	hq.stage("prod/**")
 	hq.push("prod/web:1")
 	tree["hq/gd"].state("prod/web:1", "held")
@@ -477,7 +477,7 @@ func testReleaseNewRepository(t *testing.T) {
 	c := registryClient(t, registry.Config{Type: registry.TypeHarbor, URL: g.url, Username: h.Username(), Password: func() (string, error) { return h.Password(), nil }})
 	registrytest.Push(t, c, "app/new", "1", registrytest.NewImage(1))
 	registrytest.Push(t, c, "app/other", "2", registrytest.NewImage(2))
-	r, err := (&admin.Server{Parts: hq.admin, Local: true}).StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/*:1"}, DryRun: true})
+	r, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/*:1"}, DryRun: true})
 	if items := r.GetRollout().GetItems(); err != nil || len(items) != 1 || items[0].GetRepository() != "app/new" {
 		t.Errorf("%v, %v", r, err)
 	}

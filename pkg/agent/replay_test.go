@@ -12,7 +12,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -70,7 +69,7 @@ func TestRestart_BeforeReplay(t *testing.T) { inWorld(t, testRestartBeforeReplay
 func testRestartBeforeReplay(t *testing.T) {
 	a := newAgent(t, newMaster(t, embeddedRegistry(t), "").cfg)
 	defer a.Close()
-	s := &admin.Server{Parts: a.admin, Local: true}
+	s := a.admin
 	for name, err := range map[string]error{
 		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &sent[adminv1.ImagesResponse]{ctx: t.Context()}),
 		"roles":          a.guard(guard.Fabric).Ready(),

@@ -14,7 +14,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -28,12 +27,12 @@ func testPinsWithinRoles(t *testing.T) {
 	shared, secret := registrytest.NewImage(1, []byte("shared")).Manifest, registrytest.NewImage(2, []byte("secret")).Manifest
 	for repo, m := range map[string]registry.Manifest{"prod/web": shared, "dev/web": shared, "secret/db": secret} {
 		eventually(t, repo+" is published", func() error {
-			_, err := f.hq.admin.Publisher.ProposePublish(t.Context(), &catalogv1.Publish{Repository: repo, Tag: "1",
+			_, err := f.hq.publisher.ProposePublish(t.Context(), &catalogv1.Publish{Repository: repo, Tag: "1",
 				Target: &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))}}, "test")
 			return err
 		})
 	}
-	setRoles(t, &admin.Server{Parts: f.hq.admin, Local: true}, role("admin", "alice"),
+	setRoles(t, f.hq.admin, role("admin", "alice"),
 		&catalogv1.AccessBinding{Role: "publisher", Users: []string{"ci"}, Repositories: []string{"prod/**"}})
 	ci := f.user("ci", f.hq)
 	for id, want := range map[string]string{

@@ -95,7 +95,7 @@ func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
 
 func testTokensEndWithTheRightsOfTheirCreator(t *testing.T) {
 	f := newIssuing(t, time.Hour)
-	root := &admin.Server{Parts: f.hq.admin, Local: true}
+	root := f.hq.admin
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**", "hq/hn/**"))
 	alice, bob := f.user("alice", f.hq), f.user("bob", f.hq)
 	stolen, narrowed, kept := f.tokenOf(alice, "hq", "hq-b"), f.tokenOf(bob, "hq/hn", "hn-a"), f.tokenOf(bob, "hq/gd", "gd-a")
@@ -139,7 +139,7 @@ func TestApproval_GivenAgain(t *testing.T) { inWorld(t, testApprovalGivenAgain) 
 
 func testApprovalGivenAgain(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	setRoles(t, s, role("approver", "oidc:carol"))
 	hq.push("prod/web:1")
 	r, err := s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, As: "live",
@@ -173,7 +173,7 @@ func TestPromote_HeadquartersAlone(t *testing.T) { inWorld(t, testPromoteHeadqua
 
 func testPromoteHeadquartersAlone(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	eventually(t, "the policy applies", func() error {
 		_, err := s.SetPolicies(t.Context(), &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{{Name: "releases",
 			Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, Approval: catalog.ApprovalRequired}}})

@@ -30,7 +30,6 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/alpn"
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 	"github.com/fanout-io/fanout/internal/transport/liveness"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -182,7 +181,7 @@ func (a *Agent) serveGRPC(
 			grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout))) // a link may have a long queue
 	}
 	server := grpc.NewServer(opts...)
-	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin})
+	adminv1.RegisterAdminServiceServer(server, a.listenerAdmin)
 	seedv1.RegisterSeedServiceServer(server, a.seed)
 	healthv1.RegisterHealthServer(server, newHealthService(ctx, func() bool { return isReady(a.checks()) }))
 	if fabric {

@@ -12,7 +12,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -39,7 +38,7 @@ func (l *live) preflight(ref string) string {
 		Items: []*catalogv1.RolloutItem{{Repository: at(ref).Repository, Tag: at(ref).Tag, SourceRepository: at(ref).Repository,
 			SourceTag: at(ref).Tag, Target: rec.GetTarget()}},
 	}, "ann")}
-	(&admin.Server{Parts: l.admin, Local: true}).Planner().Preview(l.t.Context(), resp, "ann")
+	l.admin.Planner.Preview(l.t.Context(), resp, "ann")
 	var said []string
 	for _, p := range resp.GetPreflight() {
 		if c := checkNamed(p.GetChecks(), "shadow mode"); c != nil {
@@ -109,7 +108,7 @@ func testShadow(t *testing.T) {
 		if !undo {
 			req.Sites, req.Repositories = []string{gd.Config.Site}, []string{"app/**"}
 		}
-		if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), req); err != nil {
+		if _, err := hq.admin.TakeOver(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the site knows", func() error {
@@ -172,7 +171,7 @@ func testShadowOtherNames(t *testing.T) {
 	b.HoldReplication(true)
 	second := hq.push("app/web:2")
 	sz.state("app/web:2", "accepted", "would deliver "+second)
-	if _, err := (&admin.Server{Parts: hq.admin, Local: true}).TakeOver(t.Context(), &adminv1.TakeOverRequest{Rule: "to-sz@b", Sites: []string{sz.Config.Site}, Repositories: []string{"app/**"}}); err != nil {
+	if _, err := hq.admin.TakeOver(t.Context(), &adminv1.TakeOverRequest{Rule: "to-sz@b", Sites: []string{sz.Config.Site}, Repositories: []string{"app/**"}}); err != nil {
 		t.Fatal(err)
 	}
 	shows("2", second)

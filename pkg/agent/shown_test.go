@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -48,7 +47,7 @@ func testWhereAsksTheSites(t *testing.T) {
 					return fmt.Errorf("it says %v", s)
 				}
 			}
-			d, err := (&admin.Server{Parts: hq.admin, Local: true}).Describe(t.Context(), &adminv1.DescribeRequest{Name: "app/web:1"})
+			d, err := hq.admin.Describe(t.Context(), &adminv1.DescribeRequest{Name: "app/web:1"})
 			if err != nil {
 				return err
 			}

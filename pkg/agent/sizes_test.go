@@ -16,7 +16,6 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -89,7 +88,7 @@ func testWrongSizeIsNotPublished(t *testing.T) {
 	})
 	for tag, x := range map[string]layer{"known": {known, 599}, "fresh": {fresh, 1201}, "hollow": {known, 0}} {
 		bad := hq.putArtifact("app/a", tag, nil, x)
-		_, err := (&admin.Server{Parts: hq.admin}).PublishHere(t.Context(), at("app/a:"+tag), "", "user/test")
+		_, err := hq.admin.PublishHere(t.Context(), at("app/a:"+tag), "", "user/test")
 		want := fmt.Sprintf("manifest %s names layer %s with %d bytes, but it has %d",
 			bad.GetDigest(), registry.DigestOf(x.content), x.size, len(x.content))
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -10,7 +10,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -33,7 +32,7 @@ func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: math.MaxInt64}),
 		grpc.MaxRecvMsgSize(tree.MaxMessage), grpc.Creds(tree.TunnelCredentials()))...)
 	transferv1.RegisterTransferServiceServer(server, a.transfer)
-	adminv1.RegisterAdminServiceServer(server, &admin.Server{Parts: a.admin, Tunnel: true})
+	adminv1.RegisterAdminServiceServer(server, a.tunnelAdmin)
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(peers.OneConn(conn)); err != nil && ctx.Err() == nil {

@@ -22,7 +22,6 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -70,7 +69,7 @@ func (s *whereStream) Send(w *adminv1.WhereResponse) error { s.got = w; return n
 
 func (l *live) whereIs(ref string) (*adminv1.WhereResponse, error) {
 	s := &whereStream{}
-	err := (&admin.Server{Parts: l.admin, Local: true}).Where(&adminv1.WhereRequest{Ref: ref}, s)
+	err := l.admin.Where(&adminv1.WhereRequest{Ref: ref}, s)
 	return s.got, err
 }
 
@@ -160,7 +159,7 @@ func testUnpublished(t *testing.T) {
 		}
 		return nil
 	})
-	if why, err := (&admin.Server{Parts: gd.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s1"}); err != nil || !strings.HasPrefix(why.GetAnswer(), "s0 shows "+digests.Short(pushed)) {
+	if why, err := gd.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s1"}); err != nil || !strings.HasPrefix(why.GetAnswer(), "s0 shows "+digests.Short(pushed)) {
 		t.Errorf("why below headquarters: %v, %v", why, err)
 	}
 
@@ -211,7 +210,7 @@ func testUnpublishedNew(t *testing.T) {
 		return nil
 	})
 	says("why", func() error {
-		_, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/new:1", Site: "s0"})
+		_, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/new:1", Site: "s0"})
 		return err
 	}, "is not published")
 	must(t, hq.Registry.DeleteTag(t.Context(), "app/new", "1"))

@@ -12,7 +12,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -78,7 +77,7 @@ func TestVerify_RepairsOwnGroups(t *testing.T) { inWorld(t, testVerifyRepairsOwn
 
 func testVerifyRepairsOwnGroups(t *testing.T) {
 	hq := runTree(t, nil, "hq", "hq/gd")["hq"]
-	s := &admin.Server{Parts: hq.admin, Local: true}
+	s := hq.admin
 	if _, err := s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
 		{Role: "admin", Users: []string{"local"}}, {Role: "operator", Users: []string{"oidc:bob"}, Groups: []string{"hq"}}}}}); err != nil {
 		t.Fatal(err)

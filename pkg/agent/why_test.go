@@ -20,7 +20,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
@@ -67,7 +66,7 @@ func (l *live) why(ref, site string) *adminv1.WhyResponse {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	w, err := (&admin.Server{Parts: l.admin, Local: true}).Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: site})
+	w, err := l.admin.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: site})
 	must(l.t, err)
 	return w
 }
@@ -273,10 +272,10 @@ func testWhyWaits(t *testing.T) {
 		must(t, err)
 		golden(t, name, agenttest.WhyText(alone))
 	}
-	if _, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/wbe:1", Site: "s2"}); err == nil || !strings.Contains(err.Error(), "similar names: app/web:1") {
+	if _, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/wbe:1", Site: "s2"}); err == nil || !strings.Contains(err.Error(), "similar names: app/web:1") {
 		t.Errorf("an unknown ref: %v", err)
 	}
-	if _, err := (&admin.Server{Parts: hq.admin, Local: true}).Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s9"}); err == nil || !strings.Contains(err.Error(), "similar names: s0, s1, s2") {
+	if _, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "s9"}); err == nil || !strings.Contains(err.Error(), "similar names: s0, s1, s2") {
 		t.Errorf("an unknown site: %v", err)
 	}
 

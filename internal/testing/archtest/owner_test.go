@@ -14,7 +14,7 @@ func TestRefStateHasOneOwner(t *testing.T) {
 		"package keeper; func f() { k.Store.PutRefState(ref, st) }": 1,
 		"package keeper; var forget = s.DeleteRefState":             1,
 		"package refs; func f() { t.Store.PutRefState(ref, st) }":   0,
-		"package keeper; type Keeper struct{ *admin.Parts }":        1,
+		"package keeper; type Keeper struct{ *admin.Server }":       1,
 	} {
 		if got := complaints(t, "sample.go", src, checkOwners); len(got) != want {
 			t.Errorf("%s: %q", src, got)
@@ -25,7 +25,7 @@ func TestRefStateHasOneOwner(t *testing.T) {
 // checkOwners also keeps a part from embedding something that has all other parts.
 func checkOwners(f *ast.File, complain complain) {
 	writers := []string{"PutRefState", "DeleteRefState", "UpdateRefStates"}
-	wholes := []string{"*Agent", "*Parts", "*admin.Parts", "*local.Site"}
+	wholes := []string{"*Agent", "*admin.Server", "*local.Site"}
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.SelectorExpr:

@@ -10,24 +10,38 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
+
+// AccessHandlers manage roles, tokens and revocations, and show the log of calls.
+type AccessHandlers struct {
+	*Base
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	CallLog  *calls.Log
+	Issuer   *issuer.Issuer
+	Groups   *GroupHandlers
+}
 
 // Access implements adminv1.AdminServiceServer. Each group has its own copy of the table, so no call is
 // forwarded. Who may not view the whole table sees what it says about themselves.
-func (s *Server) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1.AccessResponse, error) {
+func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1.AccessResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	table := s.Parts.Node.Catalog().Access()
+	table := s.Node.Catalog().Access()
 	if guard.Allow(ctx, access.Action{Verb: access.View}) != nil {
 		c, _ := guard.From(ctx)
 		table = access.Shown(table, c.Person)
@@ -36,20 +50,20 @@ func (s *Server) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1
 }
 
 // SetAccess implements adminv1.AdminServiceServer.
-func (s *Server) SetAccess(ctx context.Context, req *adminv1.SetAccessRequest) (*adminv1.SetAccessResponse, error) {
-	return atHeadquarters(ctx, s, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
+func (s *AccessHandlers) SetAccess(ctx context.Context, req *adminv1.SetAccessRequest) (*adminv1.SetAccessResponse, error) {
+	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
 		s.setAccess)
 }
 
-func (s *Server) setAccess(
+func (s *AccessHandlers) setAccess(
 	ctx context.Context, req *adminv1.SetAccessRequest, actor string,
 ) (*adminv1.SetAccessResponse, error) {
 	next := req.GetAccess()
-	if found := faults.Patterns(next, s.Parts.Config.Group); len(found) > 0 {
+	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
 		return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 	}
 	if !req.GetForce() {
-		if now := s.Parts.Node.Catalog().Access(); faults.GrantsOnly(next) != nil && !access.Open(now) {
+		if now := s.Node.Catalog().Access(); faults.GrantsOnly(next) != nil && !access.Open(now) {
 			return nil, status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
 				"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
 				"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
@@ -58,25 +72,25 @@ func (s *Server) setAccess(
 		if c, ok := guard.From(ctx); ok {
 			person = c.Person
 		}
-		if access.Check(next, person, access.Action{Verb: access.Administer, Group: s.Parts.Config.Group}) != nil {
+		if access.Check(next, person, access.Action{Verb: access.Administer, Group: s.Config.Group}) != nil {
 			return nil, status.Errorf(codes.FailedPrecondition, "%s would no longer be an admin, and could not change "+
 				"this again; add {role: admin, users: [%s]}, or use --force", actor, actor)
 		}
 	}
-	s.Parts.Node.WaitForLevel(ctx, catalog.AccessLevel) // else the change is refused with the reason
+	s.Node.WaitForLevel(ctx, catalog.AccessLevel) // else the change is refused with the reason
 	for tries := 0; ; tries++ {
-		_, err := s.Parts.Node.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Parts.Node.Catalog().Access(), next)...)
+		_, err := s.Node.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Node.Catalog().Access(), next)...)
 		switch {
-		case errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)):
+		case errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)):
 			continue
 		case errors.Is(err, catalog.ErrUnchanged):
 		case err != nil:
 			return nil, changeStatus(err)
 		default:
-			s.Parts.Events.Normal("AccessSet", "", fmt.Sprintf("%s and %s, by %s",
+			s.Events.Normal("AccessSet", "", fmt.Sprintf("%s and %s, by %s",
 				phrase.Count(len(next.GetBindings()), "binding"), phrase.Count(len(next.GetGrants()), "grant"), actor))
 		}
-		snap := s.Parts.Node.Catalog()
-		return &adminv1.SetAccessResponse{Access: snap.Access(), Warnings: faults.FabricOf(snap, s.Parts.Config.Group).Access()}, nil
+		snap := s.Node.Catalog()
+		return &adminv1.SetAccessResponse{Access: snap.Access(), Warnings: faults.FabricOf(snap, s.Config.Group).Access()}, nil
 	}
 }

@@ -2,18 +2,41 @@ package admin
 
 import (
 	"context"
+	"log/slog"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
+
+// Base is what all handlers need: it identifies the caller, resolves names, and finds the agent that answers.
+type Base struct {
+	Config   *config.Config
+	Node     *member.Member
+	Router   *route.Router
+	Overview *overview.Overview
+	Events   *telemetry.Events
+	Logger   *slog.Logger
+
+	TLS    bool // the agent uses TLS, so callers must have an identity
+	Local  bool // the server answers this agent itself, without a guard
+	Tunnel bool // the server answers the groups above
+}
 
 // atHeadquarters answers a call at the root of headquarters. Other groups refuse it, and name the action what.
 func atHeadquarters[Req, Res any](
-	ctx context.Context, s *Server, what string, how route.Call, req *Req,
+	ctx context.Context, s *Base, what string, how route.Call, req *Req,
 	call route.Method[Req, Res],
 	here func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
@@ -24,12 +47,12 @@ func atHeadquarters[Req, Res any](
 	if err := s.headquarters(what); err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 // atSite answers a call at a site of this group or of one below it.
 func atSite[Req, Res any](
-	ctx context.Context, s *Server, site string, req *Req,
+	ctx context.Context, s *Base, site string, req *Req,
 	call route.Method[Req, Res],
 	here func() (*Res, error),
 ) (*Res, error) {
@@ -40,39 +63,68 @@ func atSite[Req, Res any](
 	if s.isOwn(site) {
 		return here()
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
+	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if err := s.checkSite(site); err != nil {
 			return nil, err
 		}
-		return call(s.Parts.Router.Site(ctx, site), peers.OnBehalf(ctx, actor), req)
+		return call(s.Router.Site(ctx, site), peers.OnBehalf(ctx, actor), req)
 	})
 }
 
 // atGroupBelow passes a request on to a group below. what names the action in a refusal, such as "freeze". The
 // root calls done with the answer.
 func atGroupBelow[Req, Res any](
-	ctx context.Context, s *Server, actor, what, group string, req *Req,
+	ctx context.Context, s *Base, actor, what, group string, req *Req,
 	call route.Method[Req, Res], done func(*Res),
 ) (*Res, error) {
-	own := s.Parts.Config.Group
+	own := s.Config.Group
 	if !grouppath.Below(group, own) {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
 			"group or of one above it", own, what, group)
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
-		if len(s.Parts.Node.Subtree(group)) == 0 {
-			return nil, s.Parts.Overview.UnknownGroup(s.Parts.Node.Health(), group)
+	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
+		if len(s.Node.Subtree(group)) == 0 {
+			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
 		}
-		resp, err := route.ChangeGroup(ctx, s.Parts.Router, group, actor, req, call)
+		resp, err := route.ChangeGroup(ctx, s.Router, group, actor, req, call)
 		done(resp)
 		return resp, err
 	})
 }
 
 // checkSite returns an error with suggestions if no site has a name.
-func (s *Server) checkSite(site string) error {
-	if s.Parts.Router.Knows(site) {
+func (s *Base) checkSite(site string) error {
+	if s.Router.Knows(site) {
 		return nil
 	}
-	return s.Parts.Overview.UnknownSite(s.Parts.Node.Health(), site, "verify")
+	return s.Overview.UnknownSite(s.Node.Health(), site, "verify")
+}
+
+// actor returns the name of the caller, whom the guard has admitted.
+func (s *Base) actor(ctx context.Context) (string, error) {
+	if c, ok := guard.From(ctx); ok {
+		return c.Name, nil
+	}
+	if s.Local || !s.TLS {
+		return access.Local, nil
+	}
+	return "", status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
+}
+
+// headquarters refuses what can be done at headquarters only.
+func (s *Base) headquarters(what string) error {
+	if s.Config.Headquarters() {
+		return nil
+	}
+	return status.Errorf(codes.FailedPrecondition, "group %s is not headquarters; %s at an agent of %s",
+		s.Config.Group, what, grouppath.Headquarters(s.Config.Group))
+}
+
+// isOwn reports whether a request is about this site: by name, or because it names none.
+func (s *Base) isOwn(site string) bool { return site == "" || site == s.Config.Site }
+
+// otherMembers returns the members of the group that are connected, without this one.
+func (s *Base) otherMembers() []tree.Peer {
+	return slices.DeleteFunc(slices.Clone(s.Node.Roster().Members),
+		func(m tree.Peer) bool { return m.Site == s.Config.Site })
 }

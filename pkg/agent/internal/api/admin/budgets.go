@@ -10,34 +10,34 @@ import (
 )
 
 // Budgets implements adminv1.AdminServiceServer. Each group has its own copy of them.
-func (s *Server) Budgets(context.Context, *adminv1.BudgetsRequest) (*adminv1.BudgetsResponse, error) {
-	if err := s.Parts.Node.CheckReplayed(); err != nil {
+func (s *LinkHandlers) Budgets(context.Context, *adminv1.BudgetsRequest) (*adminv1.BudgetsResponse, error) {
+	if err := s.Node.CheckReplayed(); err != nil {
 		return nil, err
 	}
-	return &adminv1.BudgetsResponse{Budgets: s.Parts.Node.Catalog().Budgets()}, nil
+	return &adminv1.BudgetsResponse{Budgets: s.Node.Catalog().Budgets()}, nil
 }
 
 // SetBudgets implements adminv1.AdminServiceServer.
-func (s *Server) SetBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
-	return atHeadquarters(ctx, s, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
+func (s *LinkHandlers) SetBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
 		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
-			resp, err := s.Parts.Budgets.Set(ctx, req, actor)
+			resp, err := s.Commands.Set(ctx, req, actor)
 			return resp, asStatus(err)
 		})
 }
 
 // OverrideRate implements adminv1.AdminServiceServer. A group changes its override itself, as it does its freeze.
-func (s *Server) OverrideRate(
+func (s *LinkHandlers) OverrideRate(
 	ctx context.Context, req *adminv1.OverrideRateRequest,
 ) (*adminv1.OverrideRateResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetGroup() != "" && req.GetGroup() != s.Parts.Config.Group {
-		return atGroupBelow(ctx, s, actor, "override the budget of", req.GetGroup(), req,
+	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetGroup() != "" && req.GetGroup() != s.Config.Group {
+		return atGroupBelow(ctx, s.Base, actor, "override the budget of", req.GetGroup(), req,
 			adminv1.AdminServiceClient.OverrideRate, func(*adminv1.OverrideRateResponse) {})
 	}
-	resp, err := s.Parts.Budgets.Override(ctx, req.GetOverride(), actor)
+	resp, err := s.Commands.Override(ctx, req.GetOverride(), actor)
 	return resp, asStatus(err)
 }

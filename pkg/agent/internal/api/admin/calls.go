@@ -24,7 +24,7 @@ import (
 const callsTimeout = 8 * time.Second
 
 // Calls implements adminv1.AdminServiceServer. Each member has the calls that came to it.
-func (s *Server) Calls(req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse]) error {
+func (s *AccessHandlers) Calls(req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse]) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
@@ -60,18 +60,18 @@ func (s *Server) Calls(req *adminv1.CallsRequest, stream grpc.ServerStreamingSer
 	return nil
 }
 
-func (s *Server) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
+func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
 	about := func(subject string) bool { return concerns(subject, req.GetRef()) }
 	var since time.Time
 	if req.GetSince() != nil {
 		since = req.GetSince().AsTime()
 	}
-	list, err := s.Parts.Calls(since, func(c calls.Call) bool {
+	list, err := s.CallLog.Calls(since, func(c calls.Call) bool {
 		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, about))
 	})
 	out := make([]*adminv1.CallsResponse, 0, len(list))
 	for _, c := range list {
-		out = append(out, &adminv1.CallsResponse{Time: timestamppb.New(c.At), Site: s.Parts.Config.Site, User: c.User,
+		out = append(out, &adminv1.CallsResponse{Time: timestamppb.New(c.At), Site: s.Config.Site, User: c.User,
 			Identity: c.Identity, Action: c.Action, Subjects: c.Subjects, From: c.From, Result: c.Result, Message: c.Message})
 	}
 	return out, err
@@ -87,12 +87,12 @@ func concerns(subject, about string) bool {
 }
 
 // callsOf asks another member.
-func (s *Server) callsOf(
+func (s *AccessHandlers) callsOf(
 	ctx context.Context, addr, actor string, req *adminv1.CallsRequest,
 ) (out []*adminv1.CallsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
 	defer cancel()
-	stream, err := s.Parts.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor),
+	stream, err := s.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor),
 		&adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true})
 	err = route.Relay(stream, err, func(c *adminv1.CallsResponse) error {
 		out = append(out, c)

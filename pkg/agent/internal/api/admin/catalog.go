@@ -17,28 +17,39 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
+
+// CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
+type CatalogHandlers struct {
+	*Base
+	Env     *env.Env
+	Desired *desired.View
+	Faults  *faults.Known
+}
 
 // maxCatalogPart bounds one message of a saved catalog, in bytes.
 const maxCatalogPart = 1 << 20
 
 // SaveCatalog implements adminv1.AdminServiceServer. Any member saves what it has, since it may be the last one.
-func (s *Server) SaveCatalog(
+func (s *CatalogHandlers) SaveCatalog(
 	_ *adminv1.SaveCatalogRequest, stream grpc.ServerStreamingServer[adminv1.SaveCatalogResponse],
 ) error {
 	if _, err := s.actor(stream.Context()); err != nil {
 		return err
 	}
-	snap := s.Parts.Node.Catalog()
+	snap := s.Node.Catalog()
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return status.Errorf(codes.FailedPrecondition,
-			"site %s has no complete catalog now: it is being created, received or restored", s.Parts.Config.Site)
+			"site %s has no complete catalog now: it is being created, received or restored", s.Config.Site)
 	}
 	_, err := snap.Portable().WriteTo(partWriter(func(b []byte) error { return stream.Send(&adminv1.SaveCatalogResponse{Data: b}) }))
 	return err
@@ -79,7 +90,7 @@ func (r *partReader) Read(b []byte) (int, error) {
 }
 
 // RestoreCatalog implements adminv1.AdminServiceServer.
-func (s *Server) RestoreCatalog(
+func (s *CatalogHandlers) RestoreCatalog(
 	stream grpc.ClientStreamingServer[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse],
 ) error {
 	ctx := stream.Context()
@@ -90,7 +101,7 @@ func (s *Server) RestoreCatalog(
 	if err := s.headquarters("restore the catalog"); err != nil {
 		return err
 	}
-	root, err := s.Parts.Router.Root(ctx, route.Ask)
+	root, err := s.Router.Root(ctx, route.Ask)
 	if err != nil {
 		return err
 	}
@@ -99,7 +110,7 @@ func (s *Server) RestoreCatalog(
 		return route.RelayUp(stream, to, err)
 	}
 	// The catalog is checked before anything changes, and it would not fit into memory twice.
-	file, err := os.CreateTemp(s.Parts.Config.DataDir, "restore-")
+	file, err := os.CreateTemp(s.Config.DataDir, "restore-")
 	if err != nil {
 		return catalogStatus(err)
 	}
@@ -113,13 +124,13 @@ func (s *Server) RestoreCatalog(
 	if err != nil {
 		return catalogStatus(err)
 	}
-	at, err := s.Parts.Node.RestoreRecords(ctx, actor, saved, recordsIn(file))
+	at, err := s.Node.RestoreRecords(ctx, actor, saved, recordsIn(file))
 	if err != nil {
-		s.Parts.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
+		s.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
 	}
 	from := saved.Position()
-	s.Parts.Events.Normal("CatalogRestored", "",
+	s.Events.Normal("CatalogRestored", "",
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
 			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),
@@ -145,20 +156,20 @@ func recordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
 }
 
 // AcceptEpoch implements adminv1.AdminServiceServer.
-func (s *Server) AcceptEpoch(
+func (s *CatalogHandlers) AcceptEpoch(
 	ctx context.Context, req *adminv1.AcceptEpochRequest,
 ) (*adminv1.AcceptEpochResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
+	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
-			epoch, held, err := s.Parts.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
+			epoch, held, err := s.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
 			if err != nil {
 				return nil, catalogStatus(err)
 			}
-			s.Parts.Events.Normal("EpochAccepted", "",
+			s.Events.Normal("EpochAccepted", "",
 				fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
 					held.GetEpoch(), held.GetRevision()))
 			return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(),

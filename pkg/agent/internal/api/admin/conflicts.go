@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
@@ -29,21 +30,21 @@ import (
 const maxResolved = 10
 
 // Conflicts implements adminv1.AdminServiceServer.
-func (s *Server) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (*adminv1.ConflictsResponse, error) {
-	return atHeadquarters(ctx, s, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
+func (s *RecordHandlers) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (*adminv1.ConflictsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
 			resp := &adminv1.ConflictsResponse{}
-			for c := range s.Parts.Node.Catalog().AllConflicts() {
-				resp.Conflicts = append(resp.Conflicts, s.Parts.conflictInfo(c))
+			for c := range s.Node.Catalog().AllConflicts() {
+				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, c))
 			}
 			return resp, nil
 		})
 }
 
 // conflictInfo describes a conflict, and what its ref shows now.
-func (p *Parts) conflictInfo(c *catalogv1.Conflict) *adminv1.ConflictInfo {
+func conflictInfo(view *desired.View, c *catalogv1.Conflict) *adminv1.ConflictInfo {
 	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
-	_, rec := p.Desired.Record(ref)
+	_, rec := view.Record(ref)
 	info := &adminv1.ConflictInfo{
 		Ref: ref.String(), NotedAt: c.GetNotedAt(), Reason: c.GetReason(),
 		Loser: &adminv1.ConflictSide{Digest: c.GetTarget().GetDigest(), Site: c.GetSite(),
@@ -68,7 +69,7 @@ func (p *Parts) conflictInfo(c *catalogv1.Conflict) *adminv1.ConflictInfo {
 
 // SettleConflict implements adminv1.AdminServiceServer. A site that has the content makes one change: the record
 // shows the digest that is kept, and remembers those that lost, which are no longer listed.
-func (s *Server) SettleConflict(
+func (s *RecordHandlers) SettleConflict(
 	ctx context.Context, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
 	actor, err := s.actor(ctx)
@@ -82,23 +83,23 @@ func (s *Server) SettleConflict(
 	if err != nil {
 		return nil, err
 	}
-	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
-		if err := s.Parts.Router.Sync(ctx); err != nil {
+	return retryChanged(ctx, s.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
+		if err := s.Router.Sync(ctx); err != nil {
 			return nil, err
 		}
 		return s.resolveConflict(ctx, ref, req, actor)
 	})
 }
 
-func (s *Server) resolveConflict(
+func (s *RecordHandlers) resolveConflict(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
-	snap := s.Parts.Node.Catalog()
-	raw, err := s.Parts.Overview.Named(ref)
+	snap := s.Node.Catalog()
+	raw, err := s.Overview.Named(ref)
 	if err != nil {
 		return nil, err
 	}
-	rec, losers := s.Parts.Desired.Project(raw), slices.Collect(snap.Conflicts(ref))
+	rec, losers := s.Desired.Project(raw), slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
@@ -114,7 +115,7 @@ func (s *Server) resolveConflict(
 	switch {
 	case catalog.TagDigest(rec) == keep:
 		p.Target = rec.GetTarget()
-	case lost >= 0 && losers[lost].GetSite() != s.Parts.Config.Site:
+	case lost >= 0 && losers[lost].GetSite() != s.Config.Site:
 		return s.resolveAt(ctx, losers[lost].GetSite(), actor, req)
 	case lost >= 0:
 		p.Target, p.Referrers, err = s.localImage(ctx, ref, keep)
@@ -131,15 +132,15 @@ func (s *Server) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.Parts.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, rec.GetTraceparent(), actor,
+	got, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, rec.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
-			return s.Parts.Publisher.ProposePublish(ctx, p, actor)
+			return s.Publisher.ProposePublish(ctx, p, actor)
 		})
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return nil, causes.ErrChanged
 	case err != nil:
-		return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+		return nil, s.Explainer.CallerError(ctx, ref, err)
 	case got.GetRevision() == raw.GetRevision():
 		return nil, causes.ErrChanged // another call has resolved it
 	}
@@ -149,7 +150,7 @@ func (s *Server) resolveConflict(
 			resolved++
 		}
 	}
-	s.Parts.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
+	s.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
 	return &adminv1.SettleConflictResponse{Ref: ref.String(), Digest: keep, Revision: got.GetRevision(),
 		Settled: uint32(resolved), Losers: p.GetSettles()}, nil
 }
@@ -175,21 +176,21 @@ func choices(rec *catalogv1.Record, losers []*catalogv1.Conflict, gone string) s
 }
 
 // resolveAt forwards the call to the site that has the content to keep.
-func (s *Server) resolveAt(
+func (s *RecordHandlers) resolveAt(
 	ctx context.Context, site, actor string, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
 	for _, m := range s.otherMembers() {
 		if m.Site != site || peers.Forwarded(ctx) {
 			continue
 		}
-		return s.Parts.Router.Member(ctx, m.Addr).SettleConflict(peers.OnBehalf(ctx, actor), req)
+		return s.Router.Member(ctx, m.Addr).SettleConflict(peers.OnBehalf(ctx, actor), req)
 	}
 	return nil, status.Errorf(codes.Unavailable,
 		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)
 }
 
 // resolveAnywhere forwards the call to the other members, one after another, until one has the content to keep.
-func (s *Server) resolveAnywhere(
+func (s *RecordHandlers) resolveAnywhere(
 	ctx context.Context, ref catalog.Ref, actor string, req *adminv1.SettleConflictRequest,
 	losers []*catalogv1.Conflict,
 ) (*adminv1.SettleConflictResponse, error) {
@@ -204,7 +205,7 @@ func (s *Server) resolveAnywhere(
 			failures = append(failures, m.Site+": "+wording.Of(err))
 		}
 	}
-	_, rec := s.Parts.Desired.Record(ref)
+	_, rec := s.Desired.Record(ref)
 	text := fmt.Sprintf("%s won then and was replaced since, and no registry of headquarters that answers still "+
 		"has all of it", req.GetKeep())
 	if len(failures) > 0 {
@@ -215,26 +216,26 @@ func (s *Server) resolveAnywhere(
 }
 
 // localImage returns an image with its referrers, if this site's registry has all of it.
-func (s *Server) localImage(
+func (s *RecordHandlers) localImage(
 	ctx context.Context, ref catalog.Ref, digest string,
 ) (target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor, err error) {
-	if s.Parts.Registry == nil {
-		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Parts.Config.Site)
+	if s.Registry == nil {
+		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Config.Site)
 	}
-	if err := s.Parts.Registry.Restore(ctx, ref.Repository, digest); err != nil {
-		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+	if err := s.Registry.Restore(ctx, ref.Repository, digest); err != nil {
+		return nil, nil, s.Explainer.CallerError(ctx, ref, err)
 	}
-	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, digest)
+	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err == nil {
-		err = s.Parts.Auditor.CheckContent(ctx, ref, target)
+		err = s.Auditor.CheckContent(ctx, ref, target)
 	}
 	if err != nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition,
-			"the registry of %s no longer has all of %s (%s); push it again", s.Parts.Config.Site, digest, s.Parts.Explainer.Summarize(err))
+			"the registry of %s no longer has all of %s (%s); push it again", s.Config.Site, digest, s.Explainer.Summarize(err))
 	}
-	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
+	found, err := s.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
 	if err != nil {
-		return nil, nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+		return nil, nil, s.Explainer.CallerError(ctx, ref, err)
 	}
 	return target, found, nil
 }

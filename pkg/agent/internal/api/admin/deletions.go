@@ -23,27 +23,27 @@ import (
 const changesAtOnce = 200
 
 // Deletions implements adminv1.AdminServiceServer.
-func (s *Server) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
-	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
-		return atSubscriber(ctx, s, req.GetGroup(), route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
+func (s *CatalogHandlers) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
+	if req.GetGroup() != "" || !s.Config.Headquarters() {
+		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
 			s.subscriptionDeletions)
 	}
-	return atHeadquarters(ctx, s, "ask for deletions", route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
+	return atHeadquarters(ctx, s.Base, "ask for deletions", route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
 		s.deletions)
 }
 
-func (s *Server) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
+func (s *CatalogHandlers) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
-	for d := range s.Parts.Node.Catalog().DeletionsAfter(last) {
+	for d := range s.Node.Catalog().DeletionsAfter(last) {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
 			resp.Next = last.String()
 			break
 		}
 		last = ref
-		_, rec := s.Parts.Desired.Record(ref)
+		_, rec := s.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
 			NotedAt: d.GetNotedAt(), State: "noted"}
 		switch {
@@ -61,8 +61,8 @@ func (s *Server) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ s
 
 // selectDeletions returns the refs that a user named, or all refs whose deletion waits for approval. A deletion of each
 // must be listed.
-func (s *Server) selectDeletions(refs []string, all bool) ([]catalog.Ref, error) {
-	snap := s.Parts.Node.Catalog()
+func (s *CatalogHandlers) selectDeletions(refs []string, all bool) ([]catalog.Ref, error) {
+	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
 	for _, text := range refs {
 		ref, err := overview.ParseRef(text)
@@ -87,27 +87,27 @@ func (s *Server) selectDeletions(refs []string, all bool) ([]catalog.Ref, error)
 }
 
 // AllowDeletions implements adminv1.AdminServiceServer.
-func (s *Server) AllowDeletions(
+func (s *CatalogHandlers) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	if req.GetGroup() != "" || !s.Parts.Config.Headquarters() {
-		return atSubscriber(ctx, s, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+	if req.GetGroup() != "" || !s.Config.Headquarters() {
+		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
 			s.allowSubscription)
 	}
-	return atHeadquarters(ctx, s, "allow deletions", route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+	return atHeadquarters(ctx, s.Base, "allow deletions", route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
 		s.allowDeletions)
 }
 
 // allowDeletions deletes in the name of the user. So these deletions do not count towards the limit for what disappears
 // from a registry.
-func (s *Server) allowDeletions(
+func (s *CatalogHandlers) allowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
 	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
 	if err != nil {
 		return nil, err
 	}
-	snap := s.Parts.Node.Catalog()
+	snap := s.Node.Catalog()
 	done, changed, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		rec, _ := snap.Get(ref)
 		return &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{
@@ -117,20 +117,20 @@ func (s *Server) allowDeletions(
 	if err != nil {
 		return nil, err
 	}
-	s.Parts.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
+	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: changed}, nil
 }
 
 // RestoreDeletions implements adminv1.AdminServiceServer.
-func (s *Server) RestoreDeletions(
+func (s *CatalogHandlers) RestoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest,
 ) (*adminv1.RestoreDeletionsResponse, error) {
-	return atHeadquarters(ctx, s, "restore deletions", route.ChangeCatalog, req,
+	return atHeadquarters(ctx, s.Base, "restore deletions", route.ChangeCatalog, req,
 		adminv1.AdminServiceClient.RestoreDeletions, s.restoreDeletions)
 }
 
 // restoreDeletions records the decision. The sites put the refs back when they receive it.
-func (s *Server) restoreDeletions(
+func (s *CatalogHandlers) restoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
 ) (*adminv1.RestoreDeletionsResponse, error) {
 	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
@@ -145,13 +145,13 @@ func (s *Server) restoreDeletions(
 	if err != nil {
 		return nil, err
 	}
-	s.Parts.Events.Normal("DeletionsRestored", "", fmt.Sprintf("%d, by %s", done, actor))
+	s.Events.Normal("DeletionsRestored", "", fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.RestoreDeletionsResponse{Settled: done}, nil
 }
 
 // proposeAll proposes a change for each ref, many at once. It counts those that are done, and those whose record has
 // changed meanwhile. If one fails, those before it stay done, and another call does the rest.
-func (s *Server) proposeAll(
+func (s *CatalogHandlers) proposeAll(
 	ctx context.Context, actor string, refs []catalog.Ref, change func(catalog.Ref) *catalogv1.Change,
 ) (done, changed uint32, err error) {
 	for len(refs) > 0 {
@@ -162,7 +162,7 @@ func (s *Server) proposeAll(
 			changes = append(changes, change(ref))
 		}
 		pctx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
-		results, err := s.Parts.Node.Propose(pctx, actor, changes...)
+		results, err := s.Node.Propose(pctx, actor, changes...)
 		cancel()
 		if err != nil {
 			return done, changed, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))

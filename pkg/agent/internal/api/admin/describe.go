@@ -46,11 +46,11 @@ type subject struct{ kind, name string }
 func (x subject) String() string { return x.kind + "/" + x.name }
 
 // findSubject returns what a name stands for. A name with several meanings is refused, with the ways to write each.
-func (p *Parts) findSubject(view tree.HealthView, name string) (subject, error) {
+func findSubject(o *overview.Overview, view tree.HealthView, name string) (subject, error) {
 	exists := map[string]func(string) bool{
 		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(view), n) },
 		kindSite:  func(n string) bool { return overview.FindSite(view, n) != nil },
-		kindRef:   func(n string) bool { _, ok := p.Overview.FindRef(n); return ok },
+		kindRef:   func(n string) bool { _, ok := o.FindRef(n); return ok },
 	}
 	var found []subject
 	for _, kind := range []string{kindGroup, kindSite, kindRef} {
@@ -64,14 +64,14 @@ func (p *Parts) findSubject(view tree.HealthView, name string) (subject, error) 
 	switch len(found) {
 	case 1:
 		if found[0].kind == kindRef {
-			ref, _ := p.Overview.FindRef(found[0].name)
+			ref, _ := o.FindRef(found[0].name)
 			found[0].name = ref.String()
 		}
 		return found[0], nil
 	case 0:
-		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), p.Overview.RefsLike(name))
+		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), o.RefsLike(name))
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
-			"'fanoutctl tree' and 'fanoutctl images' list them")+p.Overview.WhyIncomplete())
+			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
 	}
 	var ways []string
 	for _, x := range found {
@@ -82,56 +82,56 @@ func (p *Parts) findSubject(view tree.HealthView, name string) (subject, error) 
 }
 
 // Describe implements adminv1.AdminServiceServer.
-func (s *Server) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*adminv1.DescribeResponse, error) {
+func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*adminv1.DescribeResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	d, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
+	d, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
 		})
-	if noRoot := s.Parts.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
+	if noRoot := s.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noRoot)
 	}
 	return d, err
 }
 
 // describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
-func (s *Server) describe(ctx context.Context, name, actor, noRoot string) (*adminv1.DescribeResponse, error) {
-	view := s.Parts.Node.Health()
-	x, err := s.Parts.findSubject(view, name)
+func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot string) (*adminv1.DescribeResponse, error) {
+	view := s.Node.Health()
+	x, err := findSubject(s.Overview, view, name)
 	if ref, perr := catalog.ParseRef(name); perr == nil && status.Code(err) == codes.NotFound {
-		if _, ferr := s.Parts.Overview.Find(ctx, ref); ferr == nil { // a new push
-			x, err = s.Parts.findSubject(view, name)
+		if _, ferr := s.Overview.Find(ctx, ref); ferr == nil { // a new push
+			x, err = findSubject(s.Overview, view, name)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.Now(),
-		Headquarters: s.Parts.Config.Headquarters()}
+		Headquarters: s.Config.Headquarters()}
 	group, site := x.name, ""
 	switch x.kind {
 	case kindGroup:
-		s.Parts.describeGroup(d, view)
+		s.describeGroup(d, view)
 	case kindSite:
-		s.Parts.describeSite(d, view)
+		s.describeSite(d, view)
 		group, site = overview.FindSite(view, x.name).GetGroup(), x.name
 	default:
-		s.Parts.describeRef(ctx, d)
-		s.Parts.describeContent(ctx, d)
+		s.describeRef(ctx, d)
+		s.describeContent(ctx, d)
 	}
-	q := newEventQuery(s, x)
+	q := newEventQuery(s.Base, x)
 	sources := q.sources(view)
 	if noRoot != "" {
-		d.Notes = append(d.Notes, "only what "+s.Parts.Config.Site+" knows itself: "+noRoot)
-		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Parts.Config.Site })
+		d.Notes = append(d.Notes, "only what "+s.Config.Site+" knows itself: "+noRoot)
+		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Config.Site })
 	} else {
 		if x.kind != kindRef {
 			s.describeActivity(ctx, d, group, site, actor)
 		}
-		if cut := s.Parts.Overview.CutOff(); cut != nil {
+		if cut := s.Overview.CutOff(); cut != nil {
 			d.Notes = append(d.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
 		}
 	}
@@ -141,10 +141,10 @@ func (s *Server) describe(ctx context.Context, name, actor, noRoot string) (*adm
 }
 
 // describeActivity asks for what is not reported regularly: who has a vote, and what is being fetched.
-func (s *Server) describeActivity(ctx context.Context, d *adminv1.DescribeResponse, group, site, actor string) {
+func (s *StatusHandlers) describeActivity(ctx context.Context, d *adminv1.DescribeResponse, group, site, actor string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	m, err := s.Members(ctx, &adminv1.MembersRequest{Group: group})
+	m, err := s.Groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	switch {
 	case err != nil:
 		d.Notes = append(d.Notes, "who has a vote is not known: "+wording.Of(err))
@@ -171,21 +171,21 @@ func (s *Server) describeActivity(ctx context.Context, d *adminv1.DescribeRespon
 }
 
 // describeContent adds the size and the platforms of an image, if its manifests are here.
-func (p *Parts) describeContent(ctx context.Context, d *adminv1.DescribeResponse) {
+func (s *StatusHandlers) describeContent(ctx context.Context, d *adminv1.DescribeResponse) {
 	rec := d.GetShown()
 	if rec.GetTarget() == nil || rec.GetDeleted() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	d.ImageBytes, _ = p.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
-	if m, err := p.Content.ReadManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
+	d.ImageBytes, _ = s.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
+	if m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
 		d.Platforms = registry.Platforms(m.Content)
 	}
 }
 
-func (p *Parts) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView) {
-	all := p.Overview.Tree("").GetGroups()
+func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView) {
+	all := s.Overview.Tree("").GetGroups()
 	d.Group = findGroup(all, d.GetName())
 	for _, g := range all {
 		if g.GetParent() == d.GetName() && g != d.GetGroup() {
@@ -200,14 +200,14 @@ func (p *Parts) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView)
 			noteParents(d, h)
 		}
 	}
-	if d.GetName() == p.Config.Group {
-		d.Settings = p.Node.Catalog().Settings()
+	if d.GetName() == s.Config.Group {
+		d.Settings = s.Node.Catalog().Settings()
 	}
-	d.Rollouts = p.findRollouts(func(r *catalogv1.Rollout) bool {
+	d.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
 		return !catalog.Ended(r) && slices.ContainsFunc(r.GetGroups(),
 			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == d.GetName() })
 	})
-	p.noteHeadquarters(d)
+	s.noteHeadquarters(d)
 }
 
 // noteParents explains why a group that must have parents has none in the answer.
@@ -219,63 +219,63 @@ func noteParents(d *adminv1.DescribeResponse, h *treev1.GroupHealth) {
 }
 
 // noteHeadquarters adds a note about what only headquarters knows.
-func (p *Parts) noteHeadquarters(d *adminv1.DescribeResponse) {
-	if !p.Config.Headquarters() {
+func (s *StatusHandlers) noteHeadquarters(d *adminv1.DescribeResponse) {
+	if !s.Config.Headquarters() {
 		d.Notes = append(d.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
-			"headquarters only", p.Config.Group))
+			"headquarters only", s.Config.Group))
 	}
 }
 
-func (p *Parts) describeSite(d *adminv1.DescribeResponse, view tree.HealthView) {
+func (s *StatusHandlers) describeSite(d *adminv1.DescribeResponse, view tree.HealthView) {
 	h := overview.FindSite(view, d.GetName())
 	d.Incarnation = h.GetIncarnation()
-	if g := findGroup(p.Overview.Tree(h.GetGroup()).GetGroups(), h.GetGroup()); g != nil {
+	if g := findGroup(s.Overview.Tree(h.GetGroup()).GetGroups(), h.GetGroup()); g != nil {
 		g.Members = slices.DeleteFunc(g.GetMembers(),
 			func(m *adminv1.TreeMember) bool { return m.GetSite() != d.GetName() })
 		d.Group = g
 	}
-	if d.Pending = p.PendingAt(d.GetName()); d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
+	if d.Pending = s.PendingAt(d.GetName()); d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
 		note := fmt.Sprintf("%d refs are pending, of which %d are listed", d.GetPending().GetRefsTotal(),
 			len(d.GetPending().GetRefs()))
-		if d.GetName() != p.Config.Site {
+		if d.GetName() != s.Config.Site {
 			note += "; the agent of " + d.GetName() + " may list more"
 		}
 		d.Notes = append(d.Notes, note)
 	}
-	for c := range p.Node.Catalog().AllConflicts() {
+	for c := range s.Node.Catalog().AllConflicts() {
 		if c.GetSite() == d.GetName() {
-			d.Conflicts = append(d.Conflicts, p.conflictInfo(c))
+			d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, c))
 		}
 	}
 }
 
-func (p *Parts) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
-	ref, _ := p.Overview.FindRef(d.GetName())
-	snap := p.Node.Catalog()
+func (s *StatusHandlers) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
+	ref, _ := s.Overview.FindRef(d.GetName())
+	snap := s.Node.Catalog()
 	rec, ok := snap.Get(ref)
 	if !ok {
 		return // its record was removed just now
 	}
-	d.Record, d.Shown = rec, p.Desired.Project(rec)
+	d.Record, d.Shown = rec, s.Desired.Project(rec)
 	if note := urgentNote(rec); note != "" {
 		d.Notes = append(d.Notes, note)
 	}
-	d.Sites = p.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+	d.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
 	for c := range snap.Conflicts(ref) {
-		d.Conflicts = append(d.Conflicts, p.conflictInfo(c))
+		d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, c))
 	}
 	d.Policy = snap.PolicyFor(ref.Repository)
-	d.Rollouts = p.findRollouts(func(r *catalogv1.Rollout) bool {
+	d.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
 		return slices.ContainsFunc(r.GetItems(), func(i *catalogv1.RolloutItem) bool {
 			return i.GetRepository() == ref.Repository && i.GetTag() == ref.Tag
 		})
 	})
-	p.noteHeadquarters(d)
+	s.noteHeadquarters(d)
 }
 
 // findRollouts returns the rollouts that match, newest first.
-func (p *Parts) findRollouts(match func(*catalogv1.Rollout) bool) (out []*catalogv1.Rollout) {
-	for _, r := range slices.Backward(p.Node.Catalog().Rollouts()) {
+func (s *StatusHandlers) findRollouts(match func(*catalogv1.Rollout) bool) (out []*catalogv1.Rollout) {
+	for _, r := range slices.Backward(s.Node.Catalog().Rollouts()) {
 		if match(r) {
 			out = append(out, r)
 		}

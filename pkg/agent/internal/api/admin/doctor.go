@@ -7,16 +7,28 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 )
 
+// SiteHandlers examine single sites: their agents, their catalogs and their registries.
+type SiteHandlers struct {
+	*Base
+	AgentVersion string
+	Auditor      *audit.Auditor
+	Checks       *diagnose.Doctor
+	Expiry       *expiry.Collector
+}
+
 // Doctor implements adminv1.AdminServiceServer. It needs no root, since it is needed most while there is none.
-func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
+func (s *SiteHandlers) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -30,15 +42,15 @@ func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingS
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		r := &adminv1.DoctorResponse{Site: s.Parts.Config.Site, Group: s.Parts.Config.Group,
-			Settings: s.Parts.Doctor.Settings()}
-		for _, c := range s.Parts.Doctor.Examine(gctx) {
+		r := &adminv1.DoctorResponse{Site: s.Config.Site, Group: s.Config.Group,
+			Settings: s.Checks.Settings()}
+		for _, c := range s.Checks.Examine(gctx) {
 			r.Checks = append(r.Checks, c.Message())
 		}
 		return send(r)
 	})
-	for _, m := range s.Parts.Node.Catalog().Members() {
-		if m.GetSite() == s.Parts.Config.Site || req.GetHere() || peers.Forwarded(ctx) {
+	for _, m := range s.Node.Catalog().Members() {
+		if m.GetSite() == s.Config.Site || req.GetHere() || peers.Forwarded(ctx) {
 			continue
 		}
 		g.Go(func() error {
@@ -47,11 +59,11 @@ func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingS
 				return gctx.Err()
 			}
 			if err != nil {
-				c := s.Parts.Doctor.MemberUnreachable("agent", m.GetSite(), err)
-				r = &adminv1.DoctorResponse{Site: m.GetSite(), Group: s.Parts.Config.Group,
+				c := s.Checks.MemberUnreachable("agent", m.GetSite(), err)
+				r = &adminv1.DoctorResponse{Site: m.GetSite(), Group: s.Config.Group,
 					Checks: []*adminv1.Check{c.Message()}}
 			}
-			s.Parts.Doctor.CompareSettings(r)
+			s.Checks.CompareSettings(r)
 			return send(r)
 		})
 	}
@@ -59,13 +71,13 @@ func (s *Server) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingS
 }
 
 // doctorAt asks another member to check itself.
-func (s *Server) doctorAt(ctx context.Context, site, actor string) (*adminv1.DoctorResponse, error) {
+func (s *SiteHandlers) doctorAt(ctx context.Context, site, actor string) (*adminv1.DoctorResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
 	if err := s.checkSite(site); err != nil {
 		return nil, err
 	}
-	from, err := s.Parts.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, actor), &adminv1.DoctorRequest{Here: true})
+	from, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, actor), &adminv1.DoctorRequest{Here: true})
 	if err != nil {
 		return nil, err
 	}
@@ -74,4 +86,17 @@ func (s *Server) doctorAt(ctx context.Context, site, actor string) (*adminv1.Doc
 		return nil, errors.New("its agent sent no answer")
 	}
 	return r, err
+}
+
+// Version implements adminv1.AdminServiceServer.
+func (s *SiteHandlers) Version(context.Context, *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
+	return &adminv1.VersionResponse{Version: s.AgentVersion, Site: s.Config.Site,
+		Group: s.Config.Group, Now: timestamppb.Now(), FabricAddress: s.Config.Fabric.Advertise}, nil
+}
+
+// Ready implements adminv1.AdminServiceServer.
+func (s *SiteHandlers) Ready(ctx context.Context, req *adminv1.ReadyRequest) (*adminv1.ReadyResponse, error) {
+	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Ready, func() (*adminv1.ReadyResponse, error) {
+		return s.Checks.Readiness(ctx, req.GetNeeds()), nil
+	})
 }

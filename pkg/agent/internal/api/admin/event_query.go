@@ -33,7 +33,7 @@ func (t *eventSource) key() string { return t.group + " " + t.site }
 // eventQuery collects the events about a subject from all its sources. If an agent is reached by another route than
 // before, it sends its past events again; these are recognised and dropped.
 type eventQuery struct {
-	server     *Server
+	base       *Base
 	subject    subject
 	routes     map[string]string     // by group below: the attached group through which it was reached last
 	sourcesNow func() []*eventSource // those that exist now
@@ -45,10 +45,10 @@ type eventQuery struct {
 }
 
 // newEventQuery returns a query about a subject.
-func newEventQuery(s *Server, x subject) *eventQuery {
-	q := &eventQuery{server: s, subject: x, routes: map[string]string{}, isRoot: s.Parts.Node.IsRoot,
+func newEventQuery(s *Base, x subject) *eventQuery {
+	q := &eventQuery{base: s, subject: x, routes: map[string]string{}, isRoot: s.Node.IsRoot,
 		reported: map[string]time.Time{}}
-	q.sourcesNow = func() []*eventSource { return q.sources(s.Parts.Node.Health()) }
+	q.sourcesNow = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
 }
 
@@ -80,7 +80,7 @@ func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
 // sources returns the sources of the subject: this agent, the members of its group, and the groups through which the
 // groups below are reached.
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
-	p, x := q.server.Parts, q.subject
+	s, x := q.base, q.subject
 	groups := map[string]string{} // by site
 	for _, h := range health.Sites {
 		groups[h.GetSite()] = h.GetGroup()
@@ -95,19 +95,19 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 		group, site := h.GetGroup(), h.GetSite()
 		switch {
 		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name:
-		case site == p.Config.Site:
+		case site == s.Config.Site:
 			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
 				send func(*adminv1.EventsResponse) error) error {
-				return p.ownEvents(ctx, follow, ref, send)
+				return ownEvents(ctx, s.Events, follow, ref, send)
 			}})
-		case group == p.Config.Group:
+		case group == s.Config.Group:
 			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
 				send func(*adminv1.EventsResponse) error) error {
-				return relayEvents(ctx, p.Router.Site(ctx, site), &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
+				return relayEvents(ctx, s.Router.Site(ctx, site), &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
 					relevant, send)
 			}})
 		default:
-			if child := q.route(group, p.Node.Toward); !through[child] {
+			if child := q.route(group, s.Node.Toward); !through[child] {
 				through[child] = true
 				out = append(out, q.childSource(child, relevant))
 			}
@@ -120,7 +120,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{group: child, ask: func(ctx context.Context, follow bool,
 		send func(*adminv1.EventsResponse) error) error {
-		err := relayEvents(ctx, q.server.Parts.Router.Group(child), &adminv1.EventsRequest{Follow: follow,
+		err := relayEvents(ctx, q.base.Router.Group(child), &adminv1.EventsRequest{Follow: follow,
 			Of: q.subject.String()}, relevant, send)
 		if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
 			return nil // it does not subscribe to the ref
@@ -203,7 +203,7 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 					defer stop()
 					err := q.followSource(sctx, t, send)
 					if sctx.Err() != nil && ctx.Err() == nil {
-						return nil // another route has replaced it
+						return nil // another route has retimed it
 					}
 					return err
 				})
@@ -219,7 +219,7 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 			}
 			if !q.isRoot() {
 				return status.Errorf(codes.Unavailable, "%s is no longer the root of %s",
-					q.server.Parts.Config.Site, q.server.Parts.Config.Group)
+					q.base.Config.Site, q.base.Config.Group)
 			}
 		}
 	})
@@ -282,12 +282,12 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 // inOrder sorts events by the clocks of their sites. The events of one site stay in their order, even if its clock
 // was set back.
 func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
-	type placed struct {
+	type timed struct {
 		ev *adminv1.EventsResponse
 		at time.Time
 	}
 	latest := map[string]time.Time{}
-	all := make([]placed, len(list))
+	all := make([]timed, len(list))
 	for i, ev := range list {
 		at := ev.GetTime().AsTime()
 		if ev.GetReason() != view.NotAsked { // its time is that of a question
@@ -296,9 +296,9 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 			}
 			latest[ev.GetSite()] = at
 		}
-		all[i] = placed{ev, at}
+		all[i] = timed{ev, at}
 	}
-	slices.SortStableFunc(all, func(a, b placed) int { return a.at.Compare(b.at) })
+	slices.SortStableFunc(all, func(a, b timed) int { return a.at.Compare(b.at) })
 	for i, x := range all {
 		list[i] = x.ev
 	}
@@ -308,7 +308,7 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 // notAsked returns the event that the events of a source are missing.
 func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
 	ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Warning", Reason: view.NotAsked,
-		Site: q.server.Parts.Config.Site, Count: 1}
+		Site: q.base.Config.Site, Count: 1}
 	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + wording.Of(err)
 	if q.subject.kind == kindRef {
 		ev.Ref = q.subject.name

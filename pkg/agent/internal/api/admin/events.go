@@ -20,6 +20,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// EventHandlers show the events of this agent and of others.
+type EventHandlers struct {
+	*Base
+}
+
 const (
 	// eventsTimeout bounds the question for the events of others; each tier has a little less time than the one above.
 	eventsTimeout = 8 * time.Second
@@ -32,7 +37,7 @@ const (
 
 // Events implements adminv1.AdminServiceServer. Without a subject it returns the events of this agent. With one, the
 // root asks all agents that have events about it.
-func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
+func (s *EventHandlers) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -42,17 +47,17 @@ func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingS
 		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
 	}
 	if req.GetOf() == "" || req.GetHere() {
-		return s.Parts.ownEvents(ctx, req.GetFollow(), req.GetOf(), stream.Send)
+		return ownEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
 	}
-	return route.StreamAtRoot(s.Parts.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
-		x, err := s.Parts.findSubject(s.Parts.Node.Health(), req.GetOf())
+	return route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
+		x, err := findSubject(s.Overview, s.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil
 			if !s.Tunnel {
 				ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Normal",
-					Reason: view.NotKnown, Site: s.Parts.Config.Site, Ref: ref.String(), Count: 1}
+					Reason: view.NotKnown, Site: s.Config.Site, Ref: ref.String(), Count: 1}
 				ev.Message = "it is not in the catalog yet; its events are shown when they come" +
-					s.Parts.Overview.Nearby(ref)
+					s.Overview.Nearby(ref)
 				if err := stream.Send(ev); err != nil {
 					return err
 				}
@@ -61,7 +66,7 @@ func (s *Server) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingS
 		if err != nil {
 			return err
 		}
-		return newEventQuery(s, x).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
+		return newEventQuery(s.Base, x).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
 	})
 }
 
@@ -80,10 +85,10 @@ func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
 type sendEvent = func(*adminv1.EventsResponse) error
 
 // ownEvents sends the events of this agent, or those about one ref.
-func (p *Parts) ownEvents(ctx context.Context, follow bool, ref string, send sendEvent) error {
+func ownEvents(ctx context.Context, log *telemetry.Events, follow bool, ref string, send sendEvent) error {
 	var n uint64
 	for {
-		list, next, wake := p.Events.Since(n)
+		list, next, wake := log.Since(n)
 		for _, ev := range list {
 			if ref != "" && !telemetry.Concerns(ev, ref) {
 				continue

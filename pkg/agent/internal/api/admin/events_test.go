@@ -24,9 +24,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// partsOf returns the parts of an agent that never runs. They only have a configuration and events.
-func partsOf(site, group string) *Parts {
-	return &Parts{Config: &config.Config{Site: site, Group: group}, Events: telemetry.NewEvents(site, nil), Node: new(member.Member)}
+// baseOf returns the base of an agent that never runs. It has only a configuration and events.
+func baseOf(site, group string) *Base {
+	return &Base{Config: &config.Config{Site: site, Group: group}, Events: telemetry.NewEvents(site, nil), Node: new(member.Member)}
 }
 
 // TestAsking_Fresh: whether an event is new depends on the clock of its site alone. A report that a site
@@ -116,7 +116,7 @@ func (s noEvents) Context() context.Context { return s.ctx }
 // agent.
 func TestAboveAdmin_Events(t *testing.T) {
 	for _, req := range []*adminv1.EventsRequest{{}, {Follow: true}, {Here: true}} {
-		if err := (&Server{Tunnel: true, Parts: &Parts{}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
+		if err := (&EventHandlers{&Base{Tunnel: true}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("%v: %v", req, err)
 		}
 	}
@@ -135,7 +135,7 @@ func TestAsking_Down(t *testing.T) {
 			}
 			return status.Error(codes.Unavailable, "127.0.0.1:1: connection refused")
 		}}
-		q := newEventQuery(&Server{Parts: partsOf("hq-a", "hq")}, subject{kind: kindGroup, name: "hq"})
+		q := newEventQuery(baseOf("hq-a", "hq"), subject{kind: kindGroup, name: "hq"})
 		if got := q.gather(ctx, []*eventSource{down}); len(got) != 1 || got[0].GetMessage() != "the events of hq-z are not among these: 127.0.0.1:1: connection refused" {
 			t.Errorf("%v", got)
 		}
@@ -153,7 +153,7 @@ func TestAsking_Down(t *testing.T) {
 // while there is a new one, and its failure is reported once.
 func TestAsking_AnotherWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		city := partsOf("fs-a", "hq/gd/fs")
+		city := baseOf("fs-a", "hq/gd/fs")
 		follows := map[string]int{}
 		var mu sync.Mutex
 		away := map[string]bool{}
@@ -176,14 +176,14 @@ func TestAsking_AnotherWay(t *testing.T) {
 				if lost {
 					return status.Error(codes.Unavailable, "gone")
 				}
-				return city.ownEvents(ctx, follow, "", send)
+				return ownEvents(ctx, city.Events, follow, "", send)
 			}}
 		}
 		var ways atomic.Pointer[[]*eventSource]
 		reached := func(by ...*eventSource) { ways.Store(&by) }
 		province, direct := at("hq/gd"), at("hq/gd/fs")
 		q := &eventQuery{
-			server: &Server{Parts: partsOf("hq-a", "hq")}, subject: subject{kind: kindSite, name: "fs-a"},
+			base: baseOf("hq-a", "hq"), subject: subject{kind: kindSite, name: "fs-a"},
 			reported:   map[string]time.Time{},
 			sourcesNow: func() []*eventSource { return *ways.Load() }, isRoot: func() bool { return true },
 		}

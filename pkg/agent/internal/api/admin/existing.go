@@ -22,7 +22,7 @@ import (
 
 // listExisting sends the refs that registries of headquarters had before fanout and that are not published: first those
 // of this site, in order, and then what only other members have.
-func (s *Server) listExisting(
+func (s *PublishHandlers) listExisting(
 	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
@@ -36,7 +36,7 @@ func (s *Server) listExisting(
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 	}
-	if err := s.Parts.Router.Sync(ctx); err != nil {
+	if err := s.Router.Sync(ctx); err != nil {
 		return err // a ref that was just published would be listed again
 	}
 	sent := map[string]bool{}
@@ -48,7 +48,7 @@ func (s *Server) listExisting(
 		return stream.Send(&adminv1.PublishResponse{Ref: ref})
 	}
 	var sendErr error
-	err := s.Parts.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
+	err := s.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil, ref.Repository) {
 			sendErr = send(ref.String())
 		}
@@ -65,13 +65,13 @@ func (s *Server) listExisting(
 }
 
 // existingElsewhere sends what other members list. It returns a message about those that did not answer.
-func (s *Server) existingElsewhere(
+func (s *PublishHandlers) existingElsewhere(
 	ctx context.Context, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) string {
 	var silent []string
 	for _, m := range s.otherMembers() {
 		if err := s.existingAt(ctx, m.Addr, req, actor, send); err != nil {
-			s.Parts.Logger.Info("a member did not list its old images", "member", m.Site, "error", err)
+			s.Logger.Info("a member did not list its old images", "member", m.Site, "error", err)
 			silent = append(silent, m.Site)
 		}
 	}
@@ -81,12 +81,12 @@ func (s *Server) existingElsewhere(
 	return fmt.Sprintf("no list came from %s, which may have more", strings.Join(silent, ", "))
 }
 
-func (s *Server) existingAt(
+func (s *PublishHandlers) existingAt(
 	ctx context.Context, addr string, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
-	from, err := s.Parts.Router.Member(ctx, addr).Publish(peers.OnBehalf(ctx, actor), req)
+	from, err := s.Router.Member(ctx, addr).Publish(peers.OnBehalf(ctx, actor), req)
 	return route.Relay(from, err, func(r *adminv1.PublishResponse) error {
 		if r.GetRef() == "" {
 			return nil

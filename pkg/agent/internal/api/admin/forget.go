@@ -20,7 +20,7 @@ import (
 )
 
 // ForgetGroup implements adminv1.AdminServiceServer.
-func (s *Server) ForgetGroup(
+func (s *GroupHandlers) ForgetGroup(
 	ctx context.Context, req *adminv1.ForgetGroupRequest,
 ) (*adminv1.ForgetGroupResponse, error) {
 	actor, err := s.actor(ctx)
@@ -32,7 +32,7 @@ func (s *Server) ForgetGroup(
 			return nil, err
 		}
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
+	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
 		func(ctx context.Context) (*adminv1.ForgetGroupResponse, error) {
 			resp, err := s.forgetGroup(ctx, req, actor)
 			if err != nil {
@@ -44,29 +44,29 @@ func (s *Server) ForgetGroup(
 
 // forgetGroup forgets a group and those below it. Every group above remembers them, and reports them upward again: so
 // the group on the route forgets them first.
-func (s *Server) forgetGroup(
+func (s *GroupHandlers) forgetGroup(
 	ctx context.Context, req *adminv1.ForgetGroupRequest, actor string,
 ) (*adminv1.ForgetGroupResponse, error) {
 	group := strings.TrimSuffix(req.GetGroup(), "/")
 	resp := &adminv1.ForgetGroupResponse{}
-	for _, g := range s.Parts.Node.Subtree(group) {
+	for _, g := range s.Node.Subtree(group) {
 		resp.Groups = append(resp.Groups, g.GetPath())
 		for _, m := range g.GetSites() {
 			resp.Sites = append(resp.Sites, m.GetSite())
 		}
 	}
 	slices.Sort(resp.GetSites())
-	if group == s.Parts.Config.Group {
+	if group == s.Config.Group {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"%s is the group of this agent, which can forget only groups below it", group)
 	}
 	if len(resp.GetGroups()) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no group %q is known here; 'fanoutctl tree' lists them", group)
 	}
-	if err := s.Parts.Node.Gone(group); err != nil {
+	if err := s.Node.Gone(group); err != nil {
 		return nil, err
 	}
-	skips := s.Parts.skipsFor(resp.GetGroups())
+	skips := s.skipsFor(resp.GetGroups())
 	for _, skip := range skips {
 		if !slices.Contains(resp.GetRollouts(), skip.GetId()) {
 			resp.Rollouts = append(resp.Rollouts, skip.GetId())
@@ -75,31 +75,31 @@ func (s *Server) forgetGroup(
 	if req.GetDryRun() {
 		return resp, nil
 	}
-	if t, ok := s.Parts.Node.Toward(group); ok {
-		_, err := s.Parts.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
+	if t, ok := s.Node.Toward(group); ok {
+		_, err := s.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
 			&adminv1.ForgetGroupRequest{Group: group})
 		if code := status.Code(err); code != codes.OK && code != codes.NotFound {
 			return nil, status.Errorf(code, "%s, between here and %s: %s", t.Group, group, wording.Of(err))
 		}
 	}
 	for _, skip := range skips {
-		if err := s.Parts.Node.Change(ctx, actor,
+		if err := s.Node.Change(ctx, actor,
 			&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: skip}}); err != nil {
 			return nil, changeStatus(err)
 		}
 	}
-	if err := s.Parts.Node.ForgetGroup(ctx, actor, group); err != nil {
+	if err := s.Node.ForgetGroup(ctx, actor, group); err != nil {
 		return nil, err
 	}
-	s.Parts.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
-	s.Parts.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
+	s.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
+	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
 		", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
 }
 
 // skipsFor returns the changes that make all rollouts skip some groups, as far as they still wait for them.
-func (p *Parts) skipsFor(groups []string) (out []*catalogv1.SteerRollout) {
-	for _, r := range p.Node.Catalog().Rollouts() {
+func (s *GroupHandlers) skipsFor(groups []string) (out []*catalogv1.SteerRollout) {
+	for _, r := range s.Node.Catalog().Rollouts() {
 		if catalog.Ended(r) {
 			continue
 		}

@@ -17,88 +17,88 @@ import (
 
 // SetFreeze implements adminv1.AdminServiceServer. A group always changes its freeze itself, so it knows who did that.
 // The groups above pass requests on to it.
-func (s *Server) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (*adminv1.SetFreezeResponse, error) {
+func (s *GroupHandlers) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (*adminv1.SetFreezeResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	group := s.Parts.Config.Group
+	group := s.Config.Group
 	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetGroup() != "" && req.GetGroup() != group {
 		return s.setFreezeBelow(ctx, req, actor)
 	}
 	if x := req.GetException(); x != nil {
-		if err := s.Parts.Node.Change(ctx, actor,
+		if err := s.Node.Change(ctx, actor,
 			&catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}}); err != nil {
 			return nil, membershipStatus(err)
 		}
-		return &adminv1.SetFreezeResponse{Freeze: s.Parts.Node.Catalog().Freeze()}, nil
+		return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
 	}
 	set := &catalogv1.SetFreeze{}
 	if !req.GetThaw() {
 		set.Freeze = &catalogv1.Freeze{Group: group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
 	}
-	before := s.Parts.Node.Catalog().Freeze()
-	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor,
+	before := s.Node.Catalog().Freeze()
+	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
 	if err != nil {
 		return nil, changeStatus(err)
 	}
 	if req.GetThaw() {
 		over := before != nil && !before.GetUntil().AsTime().After(time.Now())
-		s.Parts.Logger.Info("the group was thawed", "actor", actor)
+		s.Logger.Info("the group was thawed", "actor", actor)
 		if unchanged == "" {
-			s.Parts.Events.Normal("Thawed", "", group+", by "+actor)
+			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
 		return &adminv1.SetFreezeResponse{Thawed: unchanged == "" && !over}, nil
 	}
-	s.Parts.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
+	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
-	if f := s.Parts.Node.Catalog().Freeze(); f.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
+	if f := s.Node.Catalog().Freeze(); f.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
 		set.Freeze = f // with the time that the catalog has set; a member that is not the root may receive it later
 	}
-	return &adminv1.SetFreezeResponse{Freeze: set.Freeze, Shorter: s.Parts.shorterFreezes(set.Freeze)}, nil
+	return &adminv1.SetFreezeResponse{Freeze: set.Freeze, Shorter: s.shorterFreezes(set.Freeze)}, nil
 }
 
 // setFreezeBelow passes a request on to a group below.
-func (s *Server) setFreezeBelow(
+func (s *GroupHandlers) setFreezeBelow(
 	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
 ) (*adminv1.SetFreezeResponse, error) {
 	what := "freeze"
 	if req.GetThaw() {
 		what = "thaw"
 	}
-	return atGroupBelow(ctx, s, actor, what, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
+	return atGroupBelow(ctx, s.Base, actor, what, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
 		func(resp *adminv1.SetFreezeResponse) {
 			switch {
-			case !s.Parts.Config.Headquarters():
+			case !s.Config.Headquarters():
 			case resp.GetThawed():
-				s.Parts.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor) // the group has one, too
+				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor) // the group has one, too
 			case resp.GetFreeze() != nil: // the group doesn't know policies that are newer than its records
-				resp.Shorter = s.Parts.shorterFreezes(resp.GetFreeze())
+				resp.Shorter = s.shorterFreezes(resp.GetFreeze())
 			}
 		})
 }
 
 // shorterFreezes returns how many refs a freeze keeps for a shorter time, because of their policies.
-func (p *Parts) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
+func (s *GroupHandlers) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
 	whole := f.GetUntil().AsTime().Sub(f.GetSince().AsTime())
 	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
-	snap, groups := p.Node.Catalog(), []string{f.GetGroup()}
-	for _, g := range p.Node.Subtree(f.GetGroup()) {
+	snap, groups := s.Node.Catalog(), []string{f.GetGroup()}
+	for _, g := range s.Node.Subtree(f.GetGroup()) {
 		groups = append(groups, g.GetPath())
 	}
 	for repo := range snap.Repositories("**") {
 		ofPolicy := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
-		if p.Config.Headquarters() && (ofPolicy <= 0 || ofPolicy >= whole) {
+		if s.Config.Headquarters() && (ofPolicy <= 0 || ofPolicy >= whole) {
 			continue
 		}
-		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !p.Overview.InScope(group, repo) })
+		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !s.Overview.InScope(group, repo) })
 		if len(subscribed) == 0 {
 			continue
 		}
 		for rec := range snap.Repository(repo) {
 			limit := rec.GetMaxFreeze().AsDuration()
-			if p.Config.Headquarters() { // the next change of the tag has the limit of the policy
+			if s.Config.Headquarters() { // the next change of the tag has the limit of the policy
 				limit = ofPolicy
 			}
 			shows := func(group string) bool { return catalog.ShownBy(rec, group) != "" }

@@ -32,7 +32,7 @@ const lookAgain = 50 * time.Millisecond
 var newer = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
 // Look answers what a publish of a ref would enter. It changes nothing.
-func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
+func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)
 	if err != nil {
 		return nil, err
@@ -41,10 +41,10 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 		return s.lookForPin(ctx, ref)
 	}
 	p := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
-	if s.Parts.Registry == nil {
+	if s.Registry == nil {
 		return p, nil
 	}
-	if err := s.Parts.Router.Sync(ctx); err != nil {
+	if err := s.Router.Sync(ctx); err != nil {
 		return nil, err
 	}
 	began := time.Now()
@@ -54,12 +54,12 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 			return p, nil
 		}
 		if err != nil {
-			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Parts.Explainer.Summarize(err))
+			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
 		}
 		k := queue.KeyOf(ref)
 		// The notification of a push orders it against another; it may be on its way.
 		early := v.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
-		if (early || s.Parts.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookAgain) {
+		if (early || s.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookAgain) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -81,18 +81,18 @@ func (s *Server) Look(ctx context.Context, name string) (*adminv1.PublishRespons
 }
 
 // judge returns what the registry shows under a ref, and what a publish would do about it.
-func (s *Server) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
-	_, rec := s.Parts.Desired.Record(ref)
-	st, err := s.Parts.Stored(ref)
+func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
+	_, rec := s.Desired.Record(ref)
+	st, err := s.Refs.Stored(ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	digest, err := s.Parts.Registry.Observe(ctx, ref)
+	digest, err := s.Registry.Observe(ctx, ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	in := s.Parts.History.MergeInput(ref, rec, st, digest)
-	in.Distrusted = s.Parts.History.Distrusted(ref, st, digest)
+	in := s.History.MergeInput(ref, rec, st, digest)
+	in.Distrusted = s.History.Distrusted(ref, st, digest)
 	if rec == nil {
 		in.Existing = false // the user names it
 	}
@@ -100,35 +100,35 @@ func (s *Server) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.
 }
 
 // whyRefused returns why a publish of what the registry shows would be refused; empty if it would not.
-func (s *Server) whyRefused(ref catalog.Ref, v reconcile.Verdict) string {
+func (s *PublishHandlers) whyRefused(ref catalog.Ref, v reconcile.Verdict) string {
 	if v.Action != reconcile.Publish {
 		return v.Reason
 	}
-	return s.Parts.Node.Catalog().WhyHeld(ref)
+	return s.Node.Catalog().WhyHeld(ref)
 }
 
 // addContent adds the content to what was found, or returns why it can't be published.
-func (s *Server) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.PublishResponse) string {
-	target, closure, err := s.Parts.Content.ReadToPublish(ctx, ref.Repository, p.GetDigest())
+func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.PublishResponse) string {
+	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, p.GetDigest())
 	if err != nil {
-		return s.Parts.Explainer.Summarize(err)
+		return s.Explainer.Summarize(err)
 	}
-	found, err := s.Parts.Publisher.ReferrersOf(ctx, ref, p.GetDigest(), closure.Manifests)
+	found, err := s.Publisher.ReferrersOf(ctx, ref, p.GetDigest(), closure.Manifests)
 	if err != nil {
-		return s.Parts.Explainer.Summarize(err)
+		return s.Explainer.Summarize(err)
 	}
 	p.Target, p.Referrers = target, found
 	return ""
 }
 
-// lookAt asks one member what its registry shows under a ref.
-func (s *Server) lookAt(
+// LookAt asks one member what its registry shows under a ref.
+func (s *PublishHandlers) LookAt(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.PublishResponse, error) {
-	if site == s.Parts.Config.Site {
+	if site == s.Config.Site {
 		return s.Look(ctx, ref.String())
 	}
-	return firstOf(ctx, s.Parts.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
+	return firstOf(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
 // firstOf returns the first answer to a publish.
@@ -148,15 +148,16 @@ func firstOf(ctx context.Context, client adminv1.AdminServiceClient, actor strin
 	return p, err
 }
 
-func (s *Server) publishAt(ctx context.Context, site string, ref catalog.Ref, actor string) error {
+// PublishAt asks one member to publish what its registry shows under a ref.
+func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalog.Ref, actor string) error {
 	// The ref may come from a pattern.
 	if err := guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{ref.Repository}}); err != nil {
 		return err
 	}
-	if site == s.Parts.Config.Site {
-		_, err := s.PublishHere(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
+	if site == s.Config.Site {
+		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err
 	}
-	_, err := firstOf(ctx, s.Parts.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
+	_, err := firstOf(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
 	return err
 }

@@ -1,12 +1,14 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -17,94 +19,101 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// GroupHandlers show the tree, and manage the members and freezes of groups.
+type GroupHandlers struct {
+	*Base
+	Publisher *publish.Publisher
+}
+
 // AddMember implements adminv1.AdminServiceServer.
-func (s *Server) AddMember(ctx context.Context, req *adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error) {
+func (s *GroupHandlers) AddMember(ctx context.Context, req *adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
+	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
 		func(ctx context.Context) (*adminv1.AddMemberResponse, error) {
-			if g := req.GetGroup(); g != "" && g != s.Parts.Config.Group {
-				if _, ok := s.Parts.Node.Toward(g); !ok {
+			if g := req.GetGroup(); g != "" && g != s.Config.Group {
+				if _, ok := s.Node.Toward(g); !ok {
 					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
 				}
-				return s.Parts.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
+				return s.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
 			}
-			if info := s.Parts.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
-				return s.Parts.added(info), nil
+			if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
+				return s.added(info), nil
 			}
-			m, err := s.Parts.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
+			m, err := s.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
 			if err != nil {
 				return nil, membershipStatus(err)
 			}
 			if m.GetIncarnation() == "" {
-				s.Parts.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
-					m.GetRaftAddress(), s.Parts.Config.Group, actor))
+				s.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
+					m.GetRaftAddress(), s.Config.Group, actor))
 			}
-			if info := s.Parts.memberInfo(m.GetSite()); info != nil {
-				return s.Parts.added(info), nil
+			if info := s.memberInfo(m.GetSite()); info != nil {
+				return s.added(info), nil
 			}
-			return s.Parts.added(expectedMember(m)), nil
+			return s.added(expectedMember(m)), nil
 		})
 }
 
 // memberInfo describes a member by its name; nil: it is none, or was removed.
-func (p *Parts) memberInfo(site string) *adminv1.MemberInfo {
-	all := p.members()
+func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
+	all := s.members()
 	i := slices.IndexFunc(all, func(m *adminv1.MemberInfo) bool { return m.GetSite() == site })
-	if i < 0 || p.Node.Catalog().Member(site).GetRemoved() {
+	if i < 0 || s.Node.Catalog().Member(site).GetRemoved() {
 		return nil
 	}
 	return all[i]
 }
 
 // added returns what a new member has to know.
-func (p *Parts) added(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
-	return &adminv1.AddMemberResponse{Member: info, Members: p.members(), Settings: p.Node.Catalog().Settings()}
+func (s *GroupHandlers) added(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
+	return &adminv1.AddMemberResponse{Member: info, Members: s.members(), Settings: s.Node.Catalog().Settings()}
 }
 
 // RemoveMember implements adminv1.AdminServiceServer.
-func (s *Server) RemoveMember(
+func (s *GroupHandlers) RemoveMember(
 	ctx context.Context, req *adminv1.RemoveMemberRequest,
 ) (*adminv1.RemoveMemberResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
+	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
 		func(ctx context.Context) (*adminv1.RemoveMemberResponse, error) {
-			if err := s.Parts.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
+			if err := s.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
 			}
-			if err := s.Parts.Publisher.DropOrphaned(ctx); err != nil {
-				s.Parts.Logger.Info("the next sweep does that", "error", err)
+			if err := s.Publisher.DropOrphaned(ctx); err != nil {
+				s.Logger.Info("the next sweep does that", "error", err)
 			}
-			s.Parts.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),
-				s.Parts.Config.Group, actor))
+			s.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),
+				s.Config.Group, actor))
 			return &adminv1.RemoveMemberResponse{}, nil
 		})
 }
 
 // Lead implements adminv1.AdminServiceServer.
-func (s *Server) Lead(ctx context.Context, req *adminv1.LeadRequest) (*adminv1.LeadResponse, error) {
+func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*adminv1.LeadResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
+	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
 		func(ctx context.Context) (*adminv1.LeadResponse, error) {
-			site, err := s.Parts.Node.Lead(ctx, req.GetSite())
+			site, err := s.Node.Lead(ctx, req.GetSite())
 			if err != nil {
 				return nil, membershipStatus(err)
 			}
-			if site != s.Parts.Config.Site {
-				s.Parts.Events.Normal("LeadershipMoved", "", fmt.Sprintf("%s leads %s in place of %s, by %s", site,
-					s.Parts.Config.Group, s.Parts.Config.Site, actor))
+			if site != s.Config.Site {
+				s.Events.Normal("LeadershipMoved", "", fmt.Sprintf("%s leads %s in place of %s, by %s", site,
+					s.Config.Group, s.Config.Site, actor))
 			}
 			return &adminv1.LeadResponse{Site: site}, nil
 		})
@@ -139,36 +148,36 @@ func membershipStatus(err error) error {
 }
 
 // Members implements adminv1.AdminServiceServer.
-func (s *Server) Members(ctx context.Context, req *adminv1.MembersRequest) (*adminv1.MembersResponse, error) {
+func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest) (*adminv1.MembersResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, route.Call{}, req, adminv1.AdminServiceClient.Members,
+	return route.AtRoot(ctx, s.Router, actor, route.Call{}, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
-			if g := req.GetGroup(); g != "" && g != s.Parts.Config.Group {
-				if _, ok := s.Parts.Node.Toward(g); !ok {
+			if g := req.GetGroup(); g != "" && g != s.Config.Group {
+				if _, ok := s.Node.Toward(g); !ok {
 					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
 				}
-				return s.Parts.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
+				return s.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
 			}
-			return &adminv1.MembersResponse{Group: s.Parts.Config.Group, Members: s.Parts.members(),
-				Level: s.Parts.Node.Catalog().Level()}, nil
+			return &adminv1.MembersResponse{Group: s.Config.Group, Members: s.members(),
+				Level: s.Node.Catalog().Level()}, nil
 		})
 }
 
 // members returns the members by name, including those that were added and have not joined yet.
-func (p *Parts) members() []*adminv1.MemberInfo {
+func (s *GroupHandlers) members() []*adminv1.MemberInfo {
 	reported := map[string]string{}
-	for _, h := range p.Node.Health().Sites {
+	for _, h := range s.Node.Health().Sites {
 		reported[h.GetSite()] = h.GetState()
 	}
 	known := map[string]*catalogv1.Member{}
-	for _, m := range p.Node.Catalog().Members() {
+	for _, m := range s.Node.Catalog().Members() {
 		known[m.GetSite()] = m
 	}
 	var out []*adminv1.MemberInfo
-	for _, server := range p.Node.Servers() {
+	for _, server := range s.Node.Servers() {
 		info := &adminv1.MemberInfo{Site: server.Site, Id: server.ID, Voter: server.Voter, RaftAddress: server.Addr,
 			Role: "follower", State: string(states.Unreachable)}
 		if server.Leader {
@@ -182,7 +191,7 @@ func (p *Parts) members() []*adminv1.MemberInfo {
 		}
 		out = append(out, info)
 	}
-	for _, m := range p.Node.Pending() {
+	for _, m := range s.Node.Pending() {
 		out = append(out, expectedMember(m))
 	}
 	slices.SortFunc(out, func(x, y *adminv1.MemberInfo) int { return strings.Compare(x.GetSite(), y.GetSite()) })
@@ -192,4 +201,21 @@ func (p *Parts) members() []*adminv1.MemberInfo {
 // expectedMember describes a member whose agent has not joined yet.
 func expectedMember(m *catalogv1.Member) *adminv1.MemberInfo {
 	return &adminv1.MemberInfo{Site: m.GetSite(), RaftAddress: m.GetRaftAddress(), State: "pending"}
+}
+
+// Tree implements adminv1.AdminServiceServer.
+func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreamingServer[adminv1.TreeResponse]) error {
+	actor, err := s.actor(stream.Context())
+	if err != nil {
+		return err
+	}
+	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
+		func(noRoot string) error {
+			t := s.Overview.Tree(req.GetGroup())
+			if len(t.GetGroups()) == 0 {
+				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
+			}
+			t.NoRoot = cmp.Or(noRoot, t.GetNoRoot())
+			return stream.Send(t)
+		})
 }

@@ -33,7 +33,7 @@ func (p Page) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adm
 
 // Where implements web.Fabric.
 func (p Page) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
-	if err := p.Server.Parts.Overview.Understand(req); err != nil {
+	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
 		return err
 	}
 	return p.Server.Where(req, stream[adminv1.WhereResponse]{ctx: ctx, send: send})
@@ -55,7 +55,7 @@ func (p Page) Rollouts(
 
 // Why implements web.Fabric.
 func (p Page) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
-	if err := p.Server.Parts.Overview.Understand(req); err != nil {
+	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
 		return nil, err
 	}
 	return p.Server.Why(ctx, req)
@@ -82,7 +82,7 @@ func (p Page) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error)
 
 // Deletions implements web.Lists.
 func (p Page) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error) {
-	if err := p.Server.headquarters("ask for deletions"); err != nil { // a waiting subscription is in the tree
+	if err := p.Server.CatalogHandlers.headquarters("ask for deletions"); err != nil { // a waiting subscription is in the tree
 		return nil, err
 	}
 	return p.Server.Deletions(ctx, &adminv1.DeletionsRequest{})

@@ -13,11 +13,11 @@ import (
 )
 
 // pin answers a publish of a digest, or of image IDs.
-func (s *Server) pin(
+func (s *PublishHandlers) pin(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, out grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := out.Context()
-	r, err := s.Parts.Pins.Begin(actor, req.GetPinFor().AsDuration())
+	r, err := s.Pins.Begin(actor, req.GetPinFor().AsDuration())
 	if err != nil {
 		return err
 	}
@@ -38,9 +38,9 @@ func (s *Server) pin(
 
 // pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
 // this agent knows the caller's roles.
-func (s *Server) pinIDs(ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error) error {
+func (s *PublishHandlers) pinIDs(ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error) error {
 	var groups []*adminv1.TreeGroup
-	err := s.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
+	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
 		send: func(t *adminv1.TreeResponse) error { groups = t.GetGroups(); return nil }})
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (s *Server) pinIDs(ctx context.Context, r *pins.Request, ids []string, send
 	quiet := stream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
 	for _, p := range added {
 		ref, _ := catalog.ParseRef(p.GetRef())
-		if rec, _ := s.Parts.Node.Catalog().Get(ref); catalog.IsPin(rec) {
+		if rec, _ := s.Node.Catalog().Get(ref); catalog.IsPin(rec) {
 			if err := s.followPublish(ctx, nil, ref, rec, quiet); err != nil {
 				return err
 			}
@@ -62,8 +62,8 @@ func (s *Server) pinIDs(ctx context.Context, r *pins.Request, ids []string, send
 }
 
 // lookForPin answers a look with the image that this site's registry has for a pin. That is never a push.
-func (s *Server) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
-	image, err := s.Parts.Pins.Read(ctx, ref)
+func (s *PublishHandlers) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
+	image, err := s.Pins.Read(ctx, ref)
 	return &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true,
-		Target: image.Descriptor, Referrers: image.Referrers}, s.Parts.Explainer.CallerError(ctx, ref, err)
+		Target: image.Descriptor, Referrers: image.Referrers}, s.Explainer.CallerError(ctx, ref, err)
 }

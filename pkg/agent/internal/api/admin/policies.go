@@ -20,63 +20,46 @@ import (
 )
 
 // Policies implements adminv1.AdminServiceServer.
-func (s *Server) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*adminv1.PoliciesResponse, error) {
-	return atHeadquarters(ctx, s, "ask for policies", route.ReadCatalog, req, adminv1.AdminServiceClient.Policies,
+func (s *CatalogHandlers) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*adminv1.PoliciesResponse, error) {
+	return atHeadquarters(ctx, s.Base, "ask for policies", route.ReadCatalog, req, adminv1.AdminServiceClient.Policies,
 		func(context.Context, *adminv1.PoliciesRequest, string) (*adminv1.PoliciesResponse, error) {
-			return &adminv1.PoliciesResponse{Policies: s.Parts.Node.Catalog().Policies()}, nil
+			return &adminv1.PoliciesResponse{Policies: s.Node.Catalog().Policies()}, nil
 		})
 }
 
 // SetPolicies implements adminv1.AdminServiceServer.
-func (s *Server) SetPolicies(
+func (s *CatalogHandlers) SetPolicies(
 	ctx context.Context, req *adminv1.SetPoliciesRequest,
 ) (*adminv1.SetPoliciesResponse, error) {
-	return atHeadquarters(ctx, s, "set policies", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
+	return atHeadquarters(ctx, s.Base, "set policies", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
 		s.setPolicies)
 }
 
-func (s *Server) setPolicies(
+func (s *CatalogHandlers) setPolicies(
 	ctx context.Context, req *adminv1.SetPoliciesRequest, actor string,
 ) (*adminv1.SetPoliciesResponse, error) {
 	for tries := 0; ; tries++ {
-		set, err := newPolicies(req, s.Parts.Node.Catalog().Policies())
+		set, err := newPolicies(req, s.Node.Catalog().Policies())
 		if err != nil {
 			return nil, err
 		}
-		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Parts.Policies())
+		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies())
 		if len(found) > 0 {
 			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}
-		err = s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
-		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Parts.Env, tries)) {
+		err = s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
 			continue // another call changed them meanwhile: both changes count
 		}
 		if err != nil {
 			return nil, changeStatus(err)
 		}
-		s.Parts.Events.Normal("PoliciesSet", "", phrase.Count(len(set.GetPolicies()), "policy",
+		s.Events.Normal("PoliciesSet", "", phrase.Count(len(set.GetPolicies()), "policy",
 			"policies")+", by "+actor)
-		snap := s.Parts.Node.Catalog()
+		snap := s.Node.Catalog()
 		return &adminv1.SetPoliciesResponse{Policies: snap.Policies(),
-			Warnings: faults.FabricOf(snap, s.Parts.Config.Group).Policies()}, nil
+			Warnings: faults.FabricOf(snap, s.Config.Group).Policies()}, nil
 	}
-}
-
-// Plans implements adminv1.AdminServiceServer.
-func (s *Server) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1.PlansResponse, error) {
-	return atHeadquarters(ctx, s, "ask for plans", route.ReadCatalog, req, adminv1.AdminServiceClient.Plans,
-		func(context.Context, *adminv1.PlansRequest, string) (*adminv1.PlansResponse, error) {
-			return &adminv1.PlansResponse{Plans: s.Parts.Node.Catalog().Plans()}, nil
-		})
-}
-
-// SetPlan implements adminv1.AdminServiceServer.
-func (s *Server) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, error) {
-	return atHeadquarters(ctx, s, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
-		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
-			resp, err := s.Planner().SetPlan(ctx, req, actor)
-			return resp, asStatus(err)
-		})
 }
 
 // newPolicies returns the change that a request makes to the current policies.

@@ -26,19 +26,19 @@ import (
 const rolloutIDLength = 10
 
 // StartRollout implements adminv1.AdminServiceServer.
-func (s *Server) StartRollout(
+func (s *RolloutHandlers) StartRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
-	return atHeadquarters(ctx, s, "promote", route.ChangeCatalog, req, adminv1.AdminServiceClient.StartRollout,
+	return atHeadquarters(ctx, s.Base, "promote", route.ChangeCatalog, req, adminv1.AdminServiceClient.StartRollout,
 		s.startRollout)
 }
 
-func (s *Server) startRollout(
+func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
-	plans := s.Planner()
+	plans := s.Planner
 	if f := req.GetRelease(); f != nil && !req.GetDryRun() {
-		done, err := s.Parts.Releases.Take(ctx, f.GetName())
+		done, err := s.Releases.Take(ctx, f.GetName())
 		if err != nil {
 			return nil, err
 		}
@@ -47,7 +47,7 @@ func (s *Server) startRollout(
 	if resp, err := plans.Released(ctx, req); resp != nil || err != nil {
 		return resp, err
 	}
-	p, planWarnings, err := plans.Plan(req, s.Parts.Node.Health())
+	p, planWarnings, err := plans.Plan(req, s.Node.Health())
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func (s *Server) startRollout(
 	if err := mayPublish(ctx, items); err != nil { // the request may name another target
 		return nil, err
 	}
-	if policy := s.Parts.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
+	if policy := s.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
 		p.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
 			"requires an approval, and the plan has none before its wave", policy.GetName()))
@@ -83,26 +83,26 @@ func (s *Server) startRollout(
 	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: strings.ToLower(rand.Text()[:rolloutIDLength]),
 		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
 		DespiteRollback: req.GetDespiteRollback()}
-	start.Rollout.Urgent = req.GetUrgent() && s.Parts.Node.Catalog().Level() >= catalog.LifecycleLevel
+	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= catalog.LifecycleLevel
 	if err := plans.Supersede(start, ends, resp); err != nil {
 		return nil, err
 	}
 	if req.GetDryRun() {
-		if err := s.Parts.Node.Catalog().CheckStart(start, actor); err != nil {
+		if err := s.Node.Catalog().CheckStart(start, actor); err != nil {
 			return nil, changeStatus(err)
 		}
-		resp.Rollout = promotion.Planned(s.Parts.Node.Catalog(), start.Rollout, actor)
+		resp.Rollout = promotion.Planned(s.Node.Catalog(), start.Rollout, actor)
 		plans.Preview(ctx, resp, actor)
-		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Parts.Env, s.Parts.Config.Rollouts, p)...)
+		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Env, s.Config.Rollouts, p)...)
 		return resp, nil
 	}
-	ctx, span := s.Parts.Tracer.Start(s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
+	ctx, span := s.Tracer.Start(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
-	if err := s.Parts.Node.Change(ctx, actor,
+	if err := s.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
 		return nil, changeStatus(err)
 	}
-	resp.Rollout = cmp.Or(s.Parts.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
+	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, plans.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
 	return resp, nil
@@ -113,12 +113,19 @@ func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 	return guard.Allow(ctx, rollout.Action(access.Publish, items))
 }
 
-// Planner returns the promotion planner.
-func (s *Server) Planner() *promotion.Planner {
-	p := s.Parts
-	return &promotion.Planner{
-		Config: p.Config, Node: p.Node, Router: p.Router, Registry: p.Registry, Content: p.Content, Doctor: p.Doctor, Overview: p.Overview,
-		Explainer: p.Explainer, Events: p.Events, Record: p.Desired.Record, Policies: p.Policies,
-		CatalogName: p.CatalogName, ReferrersOf: p.Publisher.ReferrersOf, Look: s.lookAt, Publish: s.publishAt,
-	}
+// Plans implements adminv1.AdminServiceServer.
+func (s *RolloutHandlers) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1.PlansResponse, error) {
+	return atHeadquarters(ctx, s.Base, "ask for plans", route.ReadCatalog, req, adminv1.AdminServiceClient.Plans,
+		func(context.Context, *adminv1.PlansRequest, string) (*adminv1.PlansResponse, error) {
+			return &adminv1.PlansResponse{Plans: s.Node.Catalog().Plans()}, nil
+		})
+}
+
+// SetPlan implements adminv1.AdminServiceServer.
+func (s *RolloutHandlers) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, error) {
+	return atHeadquarters(ctx, s.Base, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
+		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
+			resp, err := s.Planner.SetPlan(ctx, req, actor)
+			return resp, asStatus(err)
+		})
 }

@@ -17,27 +17,52 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
+// PublishHandlers publish tags and pin digests.
+type PublishHandlers struct {
+	*Base
+	Env       *env.Env
+	Registry  *local.Registry // nil at a witness
+	Desired   *desired.View
+	Refs      *refs.Table
+	Queue     *queue.Queue
+	Content   *source.Local
+	History   *history.History
+	Pins      *pins.Pinner
+	Publisher *publish.Publisher
+	Groups    *GroupHandlers
+	Explainer *causes.Explainer
+	Tracer    telemetry.Tracer
+}
+
 // errNothingNew means that this site's registry has no unpublished push of a ref.
 var errNothingNew = errors.New("nothing here that is not published")
 
 // Publish implements adminv1.AdminServiceServer.
-func (s *Server) Publish(
+func (s *PublishHandlers) Publish(
 	req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
@@ -48,10 +73,10 @@ func (s *Server) Publish(
 	if err := waitgoal.Check(req.GetGoal()); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	if s.Parts.Config.Headquarters() {
+	if s.Config.Headquarters() {
 		switch {
 		case len(req.GetImageIds()) > 0: // first, since the guard leaves the repositories of such a request to it
-			if err := s.Parts.Router.Sync(ctx); err != nil {
+			if err := s.Router.Sync(ctx); err != nil {
 				return err
 			}
 			return s.pin(req, catalog.Ref{}, actor, stream)
@@ -72,7 +97,7 @@ func (s *Server) Publish(
 	if err := s.headquarters("publish"); err != nil {
 		return err
 	}
-	if err := s.Parts.Router.Sync(ctx); err != nil {
+	if err := s.Router.Sync(ctx); err != nil {
 		return err // what is here may have been replaced long ago
 	}
 	want := wantedDigest(req)
@@ -85,14 +110,14 @@ func (s *Server) Publish(
 	if req.GetPinFor() != nil {
 		return status.Errorf(codes.InvalidArgument, "%s is a tag, and only a digest can be pinned for a time", ref)
 	}
-	settings := s.Parts.Node.Catalog().Settings()
+	settings := s.Node.Catalog().Settings()
 	if settings == nil {
 		return overview.NoSettings()
 	}
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
-	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	rec, err := s.publishScanned(ctx, req, ref, actor, stream.Send)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
@@ -100,7 +125,7 @@ func (s *Server) Publish(
 	if err != nil {
 		return err
 	}
-	s.Parts.Tracer.LinkTrace(ctx, ref, rec)
+	s.Tracer.LinkTrace(ctx, ref, rec)
 	if req.GetWait() { // for the signature, too, of which no notification may have come
 		signature := catalog.Ref{Repository: ref.Repository, Tag: catalog.SignatureTags(rec.GetTarget().GetDigest())[0]}
 		if _, err := s.PublishHere(ctx, signature, "", actor); err != nil && !errors.Is(err, errNothingNew) {
@@ -115,13 +140,13 @@ const scanPoll = 2 * time.Second
 
 // publishScanned is PublishHere for a request. One that waits also waits for Harbor's scan, since a pipeline publishes
 // right after its push. Any other refusal needs a person, and ends the request.
-func (s *Server) publishScanned(
+func (s *PublishHandlers) publishScanned(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string,
 	send func(*adminv1.PublishResponse) error,
 ) (*catalogv1.Record, error) {
 	for first := true; ; first = false {
 		rec, err := s.PublishHere(ctx, ref, wantedDigest(req), actor)
-		if !req.GetWait() || !isPullRule(err) || !s.Parts.Registry.AwaitsScan(ctx, ref, err) {
+		if !req.GetWait() || !isPullRule(err) || !s.Registry.AwaitsScan(ctx, ref, err) {
 			return rec, err
 		}
 		if first {
@@ -163,48 +188,48 @@ func wantedDigest(req *adminv1.PublishRequest) string {
 
 // PublishHere publishes what this site's registry has, which must be the digest want unless that is empty. It returns
 // errNothingNew if that is published already.
-func (s *Server) PublishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
-	if s.Parts.Registry == nil {
+func (s *PublishHandlers) PublishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
+	if s.Registry == nil {
 		return nil, errNothingNew
 	}
-	got, err := keeper.WhileChanged(ctx, s.Parts.Env, s.Parts.Node.DiskTrouble, func() (*catalogv1.Record,
+	got, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
 		error) {
 		return s.publishOnce(ctx, ref, want, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err
 	}
-	return got, s.Parts.Explainer.CallerError(ctx, ref, err)
+	return got, s.Explainer.CallerError(ctx, ref, err)
 }
 
 // publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
 // published here, and this site would take its own change for a later push.
-func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
-	release, err := s.Parts.Reserve(ctx, ref)
+func (s *PublishHandlers) publishOnce(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
+	release, err := s.Queue.Reserve(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
 	observed := time.Now()
-	ours, err := s.Parts.Registry.Observe(ctx, ref)
+	ours, err := s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrProxyCache) {
 		return nil, fmt.Errorf("%w: %w", errNothingNew, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if s.Parts.Publisher.Announced.Expects(queue.KeyOf(ref), ours) {
+	if s.Publisher.Announced.Expects(queue.KeyOf(ref), ours) {
 		return nil, causes.ErrChanged // the registry is about to show another push
 	}
-	_, rec := s.Parts.Desired.Record(ref)
+	_, rec := s.Desired.Record(ref)
 	if ours == "" {
 		return nil, errNothingNew
 	}
-	st, err := s.Parts.Stored(ref)
+	st, err := s.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
-	if done, err := s.Parts.Publisher.PublishOverwritten(ctx, ref, rec, st, ours); err != nil {
+	if done, err := s.Publisher.PublishOverwritten(ctx, ref, rec, st, ours); err != nil {
 		return nil, err
 	} else if done {
 		return nil, causes.ErrChanged // an earlier push was published first
@@ -215,19 +240,19 @@ func (s *Server) publishOnce(ctx context.Context, ref catalog.Ref, want, actor s
 		}
 		return rec, nil
 	}
-	v := reconcile.Merge(s.Parts.History.MergeInput(ref, rec, st, ours))
+	v := reconcile.Merge(s.History.MergeInput(ref, rec, st, ours))
 	if v.Action == reconcile.Deliver || v.Action == reconcile.Conflict {
 		return nil, errNothingNew // the catalog is newer; another site may have a push
 	}
 	if want != "" && want != ours {
 		return nil, overview.OtherDigest(ref, want, ours)
 	}
-	return s.Parts.Publisher.Publish(ctx, ref, ours, rec, actor, observed)
+	return s.Publisher.Publish(ctx, ref, ours, rec, actor, observed)
 }
 
 // publishElsewhere asks the other members, unless one of them has forwarded the call. here is why this site can't
 // publish the ref.
-func (s *Server) publishElsewhere(
+func (s *PublishHandlers) publishElsewhere(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse], here error,
 ) error {
@@ -246,7 +271,7 @@ func (s *Server) publishElsewhere(
 	}
 	want, older := wantedDigest(req), ""
 	for _, m := range s.otherMembers() {
-		from, err := s.Parts.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
+		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
 		err = route.Relay(from, err, stream.Send)
 		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // an older agent sees no ref
 			older = m.Site
@@ -254,7 +279,7 @@ func (s *Server) publishElsewhere(
 			return err
 		}
 	}
-	if raw, rec := s.Parts.Desired.Record(ref); catalog.Expired(raw) {
+	if raw, rec := s.Desired.Record(ref); catalog.Expired(raw) {
 		return overview.Expired(ref)
 	} else if older != "" && catalog.TagDigest(rec) != want {
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
@@ -266,7 +291,7 @@ func (s *Server) publishElsewhere(
 }
 
 // followPublish reports the progress of a record until it has its copies and, if the request says so, is everywhere.
-func (s *Server) followPublish(
+func (s *PublishHandlers) followPublish(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -274,14 +299,14 @@ func (s *Server) followPublish(
 	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
 		return overview.OtherDigest(ref, want, has)
 	}
-	root, err := s.Parts.Router.Root(ctx, route.Call{})
+	root, err := s.Router.Root(ctx, route.Call{})
 	if err == nil && req.GetUrgent() {
 		rec, err = s.raise(ctx, rec)
 	}
 	if err != nil {
 		return err
 	}
-	f := &publishFollower{parts: s.Parts, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
+	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
 		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if root != nil {
@@ -290,14 +315,14 @@ func (s *Server) followPublish(
 		from, err := root.Where(wctx, where)
 		return f.result(route.Relay(from, err, f.update))
 	}
-	return f.result(s.Parts.Router.Repeat(ctx, true, route.SitesAgain, func() error {
-		now, ok := s.Parts.Node.Catalog().Get(ref)
+	return f.result(s.Router.Repeat(ctx, true, route.SitesAgain, func() error {
+		now, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
 		}
-		w := s.Parts.Overview.WhereNow(ctx, where, ref, now)
-		if !s.Parts.Node.Roster().IsRoot {
-			w.NoRoot = s.Parts.Config.Site + " is no longer the root of headquarters"
+		w := s.Overview.WhereNow(ctx, where, ref, now)
+		if !s.Node.Roster().IsRoot {
+			w.NoRoot = s.Config.Site + " is no longer the root of headquarters"
 		}
 		return f.update(w)
 	}))
@@ -305,13 +330,13 @@ func (s *Server) followPublish(
 
 // publishFollower turns the status of a ref into the progress of a publish.
 type publishFollower struct {
-	parts *Parts
-	ref   catalog.Ref
-	rec   *catalogv1.Record // that is followed
-	wait  bool              // until it is everywhere
-	goal  *adminv1.WaitGoal // nil: wait means every site
-	exact bool              // a later digest does not count
-	send  func(*adminv1.PublishResponse) error
+	handlers *PublishHandlers
+	ref      catalog.Ref
+	rec      *catalogv1.Record // that is followed
+	wait     bool              // until it is everywhere
+	goal     *adminv1.WaitGoal // nil: wait means every site
+	exact    bool              // a later digest does not count
+	send     func(*adminv1.PublishResponse) error
 
 	last        *adminv1.PublishResponse
 	deliveredAt map[string]*timestamppb.Timestamp // by site: since when it was seen to show the record
@@ -340,7 +365,7 @@ func (f *publishFollower) update(w *adminv1.WhereResponse) error {
 			f.deliveredAt[site.GetSite()] = w.GetAsOf()
 		}
 	}
-	p := f.parts.publishProgress(f.rec, w)
+	p := f.handlers.publishProgress(f.rec, w)
 	if superseded && w.GetDigest() != f.rec.GetTarget().GetDigest() {
 		if f.exact {
 			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
@@ -385,19 +410,19 @@ func samePublish(x, y *adminv1.PublishResponse) bool {
 }
 
 // publishProgress counts the sites in the status of a ref.
-func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse) *adminv1.PublishResponse {
+func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse) *adminv1.PublishResponse {
 	out := &adminv1.PublishResponse{Ref: w.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
 	var count states.Count
 	copies := map[string]bool{} // by storage at headquarters that can have the content: whether it has it
-	for _, s := range w.GetSites() {
-		if states.Of(s) == states.Unsubscribed {
+	for _, site := range w.GetSites() {
+		if states.Of(site) == states.Unsubscribed {
 			continue
 		}
-		count.Add(states.Of(s))
-		out.BytesLeft += s.GetBytesLeft()
-		if s.GetGroup() == p.Config.Group && !states.Of(s).Left() {
-			storage := p.Desired.Storage(s.GetSite())
-			copies[storage] = copies[storage] || states.Of(s) == states.Delivered
+		count.Add(states.Of(site))
+		out.BytesLeft += site.GetBytesLeft()
+		if site.GetGroup() == s.Config.Group && !states.Of(site).Left() {
+			storage := s.Desired.Storage(site.GetSite())
+			copies[storage] = copies[storage] || states.Of(site) == states.Delivered
 		}
 	}
 	setCounts(out, count)
@@ -407,17 +432,17 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 		}
 	}
 	notes := []string{urgentNote(rec)}
-	for _, s := range w.GetSites() {
-		if causes.Exact(s.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, s.GetReason()) {
-			notes = append(notes, s.GetReason())
+	for _, site := range w.GetSites() {
+		if causes.Exact(site.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, site.GetReason()) {
+			notes = append(notes, site.GetReason())
 		}
 	}
-	want := p.Node.Catalog().Settings().GetPublish().GetCopies()
+	want := s.Node.Catalog().Settings().GetPublish().GetCopies()
 	out.CopiesWanted = min(want, uint32(len(copies)))
 	if out.GetCopiesWanted() < want {
 		note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", want,
 			phrase.Count(len(copies), "registry", "registries"))
-		if p.Config.Registry.Shared != "" {
+		if s.Config.Registry.Shared != "" {
 			note += ", those that share a storage counted once"
 		}
 		notes = append(notes, note)

@@ -17,39 +17,39 @@ import (
 )
 
 // Purge implements adminv1.AdminServiceServer.
-func (s *Server) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
-	return atHeadquarters(ctx, s, "unpublish --purge", route.ChangeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
+func (s *RecordHandlers) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
+	return atHeadquarters(ctx, s.Base, "unpublish --purge", route.ChangeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
 }
 
-func (s *Server) purge(ctx context.Context, req *adminv1.PurgeRequest, actor string) (*adminv1.PurgeResponse, error) {
+func (s *RecordHandlers) purge(ctx context.Context, req *adminv1.PurgeRequest, actor string) (*adminv1.PurgeResponse, error) {
 	ref, err := overview.ParseRef(req.GetRef())
 	if err != nil {
 		return nil, err
 	}
-	if s.Parts.Node.Catalog().Level() < catalog.LifecycleLevel {
+	if s.Node.Catalog().Level() < catalog.LifecycleLevel {
 		return nil, status.Errorf(codes.FailedPrecondition, "nothing was purged: upgrade all agents of %s first; "+
-			"until then, 'fanoutctl unpublish' without --purge deletes only the tag", s.Parts.Config.Group)
+			"until then, 'fanoutctl unpublish' without --purge deletes only the tag", s.Config.Group)
 	}
-	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.PurgeResponse, error) {
-		rec, err := s.Parts.Overview.Named(ref)
+	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
+		rec, err := s.Overview.Named(ref)
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
-			rec, err = s.Parts.Publisher.Unpinned(ctx, ref)
+			rec, err = s.Publisher.Unpinned(ctx, ref)
 		}
 		already := catalog.IsPurge(rec)
 		var parts overview.SharedParts
 		if err == nil {
-			parts = s.Parts.Overview.SharedParts(rec)
+			parts = s.Overview.SharedParts(rec)
 		}
 		if err == nil && !already && !req.GetDryRun() {
-			rec, err = s.Parts.Publisher.Purge(ctx, rec, actor)
+			rec, err = s.Publisher.Purge(ctx, rec, actor)
 		}
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err
 		} else if err != nil {
-			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
-		resp := s.Parts.Overview.Purge(rec)
+		resp := s.Overview.Purge(rec)
 		resp.Deletion.Already, resp.Shared, resp.SharedWith = already, parts.Manifests, parts.With
 		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)
 		return resp, nil

@@ -13,14 +13,14 @@ import (
 )
 
 // RegistryAuthority implements adminv1.AdminServiceServer.
-func (s *Server) RegistryAuthority(
+func (s *SiteHandlers) RegistryAuthority(
 	ctx context.Context, req *adminv1.RegistryAuthorityRequest,
 ) (*adminv1.RegistryAuthorityResponse, error) {
-	return atSite(ctx, s, req.GetSite(), req, adminv1.AdminServiceClient.RegistryAuthority,
+	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.RegistryAuthority,
 		func() (*adminv1.RegistryAuthorityResponse, error) {
-			certs, err := serving.Authorities(s.Parts.Config)
+			certs, err := serving.Authorities(s.Config)
 			if req.GetSite() == "" {
-				certs, err = serving.ReadCertificates(s.Parts.Config.TLS.CA)
+				certs, err = serving.ReadCertificates(s.Config.TLS.CA)
 			}
 			if err != nil {
 				return nil, status.Error(codes.FailedPrecondition, err.Error())

@@ -20,28 +20,28 @@ import (
 )
 
 // Revoke implements adminv1.AdminServiceServer.
-func (s *Server) Revoke(ctx context.Context, req *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
-	return atHeadquarters(ctx, s, "revoke certificates", route.ChangeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
+func (s *AccessHandlers) Revoke(ctx context.Context, req *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
+	return atHeadquarters(ctx, s.Base, "revoke certificates", route.ChangeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
 }
 
-func (s *Server) revoke(
+func (s *AccessHandlers) revoke(
 	ctx context.Context, req *adminv1.RevokeRequest, actor string,
 ) (*adminv1.RevokeResponse, error) {
 	id, err := s.owner(req)
 	if err != nil {
 		return nil, err
 	}
-	if id == (identity.ID{Group: s.Parts.Config.Group, Site: s.Parts.Config.Site}) && !req.GetUndo() {
+	if id == (identity.ID{Group: s.Config.Group, Site: s.Config.Site}) && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
 			"member lead first, with 'fanoutctl member lead'", id.Site)
 	}
 	// A revocation changes the table, and one with only grants is administered by the person who last changed it.
-	if faults.GrantsOnly(s.Parts.Node.Catalog().Access()) != nil {
-		if err := guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Parts.Config.Group}); err != nil {
+	if faults.GrantsOnly(s.Node.Catalog().Access()) != nil {
+		if err := guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Config.Group}); err != nil {
 			return nil, err
 		}
 	}
-	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
+	unchanged, err := s.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
 	switch {
 	case err != nil:
@@ -49,23 +49,15 @@ func (s *Server) revoke(
 	case unchanged != "":
 		return nil, status.Error(codes.FailedPrecondition, unchanged)
 	case req.GetUndo():
-		s.Parts.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
+		s.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
 	default:
-		s.Parts.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
 	}
 	return &adminv1.RevokeResponse{Id: id.String()}, nil
 }
 
-// TakeOver implements adminv1.AdminServiceServer.
-func (s *Server) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
-	return atHeadquarters(ctx, s, "take repositories over", route.ChangeCatalog, req, adminv1.AdminServiceClient.TakeOver,
-		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
-			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
-		})
-}
-
 // owner returns whose certificates a request is about.
-func (s *Server) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
+func (s *AccessHandlers) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
 	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
 	if strings.HasPrefix(req.GetUser(), access.OIDC) {
 		return id, status.Errorf(codes.InvalidArgument, "%s logs in and has no certificate; remove their roles with "+
@@ -75,7 +67,7 @@ func (s *Server) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
 		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
 	}
 	if id.Site != "" && id.Group == "" {
-		for _, h := range s.Parts.Node.Health().Sites {
+		for _, h := range s.Node.Health().Sites {
 			if h.GetSite() == id.Site {
 				id.Group = h.GetGroup()
 			}

@@ -14,6 +14,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -21,8 +22,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
+
+// RolloutHandlers store plans, and start, show and steer rollouts.
+type RolloutHandlers struct {
+	*Base
+	Env      *env.Env
+	Planner  *promotion.Planner
+	Releases *promotion.Turns
+	Tracer   telemetry.Tracer
+}
 
 // changeStatus converts the error of a proposed change for the user who asked for it.
 func changeStatus(err error) error {
@@ -47,7 +58,7 @@ func asStatus(err error) error {
 }
 
 // Rollouts implements adminv1.AdminServiceServer.
-func (s *Server) Rollouts(
+func (s *RolloutHandlers) Rollouts(
 	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
 ) error {
 	ctx := stream.Context()
@@ -58,12 +69,12 @@ func (s *Server) Rollouts(
 	if err := s.headquarters("ask for rollouts"); err != nil {
 		return err
 	}
-	return route.StreamAtRoot(s.Parts.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
-		return s.Parts.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
+	return route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
+		return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 			if req.GetId() == "" {
-				return rollout.List(s.Parts.Node.Catalog(), req, s.Parts.Logger, stream.Send)
+				return rollout.List(s.Node.Catalog(), req, s.Logger, stream.Send)
 			}
-			r, err := s.Parts.Node.Catalog().FindRollout(req.GetId())
+			r, err := s.Node.Catalog().FindRollout(req.GetId())
 			if err != nil {
 				return status.Error(codes.Internal, wording.Error(err))
 			}
@@ -71,8 +82,8 @@ func (s *Server) Rollouts(
 				return noRollout(req.GetId())
 			}
 			return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
-				Sites: s.Parts.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Parts.Node.Catalog().Shared(r),
-				WithoutWave: s.Parts.Overview.WithoutWave(r), HalfWay: s.Parts.Node.Catalog().HalfWay(r)})
+				Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
+				WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
 		})
 	})
 }
@@ -88,22 +99,22 @@ var steerVerbs = []string{
 }
 
 // SteerRollout implements adminv1.AdminServiceServer.
-func (s *Server) SteerRollout(
+func (s *RolloutHandlers) SteerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest,
 ) (*adminv1.SteerRolloutResponse, error) {
-	return atHeadquarters(ctx, s, "steer rollouts", route.ChangeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
+	return atHeadquarters(ctx, s.Base, "steer rollouts", route.ChangeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
 		s.steerRollout)
 }
 
 // steerRollout changes nothing, and is no error, if the rollout is already as the request wants it.
-func (s *Server) steerRollout(
+func (s *RolloutHandlers) steerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest, actor string,
 ) (*adminv1.SteerRolloutResponse, error) {
-	r := s.Parts.Node.Catalog().Rollout(req.GetId())
+	r := s.Node.Catalog().Rollout(req.GetId())
 	if r == nil {
 		return s.steerArchived(req)
 	}
-	if req.GetVerb() == catalog.SteerContinue && s.Parts.Node.Catalog().Level() < 3 {
+	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < 3 {
 		return nil, promotion.Older("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
@@ -120,7 +131,7 @@ func (s *Server) steerRollout(
 	if err != nil {
 		return nil, err
 	}
-	unchanged, err := s.Parts.Node.ChangeOrReason(ctx, actor,
+	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id: req.GetId(), Verb: verb, Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
 		}}})
@@ -130,16 +141,16 @@ func (s *Server) steerRollout(
 	if err != nil {
 		return nil, changeStatus(err)
 	}
-	s.Parts.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
+	s.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
 		req.GetGroup(), "actor", actor)
-	return &adminv1.SteerRolloutResponse{Rollout: s.Parts.Node.Catalog().Rollout(req.GetId()),
+	return &adminv1.SteerRolloutResponse{Rollout: s.Node.Catalog().Rollout(req.GetId()),
 		Unchanged: unchanged}, nil
 }
 
 // verbAfterLostApproval returns the verb for the catalog. A paused rollout whose approver has lost the role continues
 // only with a new approval. The catalog records that as a resume.
-func (s *Server) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
-	why := rollout.LostApproval(s.Parts.Node.Catalog().Access(), s.Parts.Config.Group, r)
+func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
+	why := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)
 	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
 		return verb, nil
 	}
@@ -151,8 +162,8 @@ func (s *Server) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout
 }
 
 // steerArchived answers a request about a rollout that is archived: nothing can change it.
-func (s *Server) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
-	snap := s.Parts.Node.Catalog()
+func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
+	snap := s.Node.Catalog()
 	r, err := snap.FindRollout(req.GetId())
 	switch back := req.GetVerb() == catalog.SteerRollback; {
 	case err != nil:
@@ -169,8 +180,8 @@ func (s *Server) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.Steer
 
 // mayPassFreezes returns an error unless the caller could thaw each group whose freeze keeps a group of a rollout as it
 // is, now or later: that group, and those above it.
-func (s *Server) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
-	if s.Parts.Node.Catalog().Level() < catalog.ExceptionLevel {
+func (s *RolloutHandlers) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
+	if s.Node.Catalog().Level() < catalog.ExceptionLevel {
 		return promotion.Older("take back groups that are frozen")
 	}
 	checked := map[string]bool{}

@@ -21,7 +21,7 @@ import (
 
 // atSubscriber answers a call at the root of a group below headquarters. An empty group is this agent's own.
 func atSubscriber[Req, Res any](
-	ctx context.Context, s *Server, group string, how route.Call, req *Req,
+	ctx context.Context, s *Base, group string, how route.Call, req *Req,
 	call route.Method[Req, Res],
 	here func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
@@ -29,26 +29,26 @@ func atSubscriber[Req, Res any](
 	switch group = strings.TrimRight(group, "/"); {
 	case err != nil:
 		return nil, err
-	case group != "" && group != s.Parts.Config.Group:
+	case group != "" && group != s.Config.Group:
 		return atGroupBelow(ctx, s, actor, "decide about the deletions of", group, req, call, func(*Res) {})
-	case s.Parts.Config.Headquarters():
+	case s.Config.Headquarters():
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
-	return route.AtRoot(ctx, s.Parts.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 // waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.
-func (s *Server) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
+func (s *CatalogHandlers) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
 	add := func(group string, t *treev1.Trouble) {
 		if causes.Exact(t) == causes.CauseSubscription &&
 			!slices.ContainsFunc(out, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
 			out = append(out, &adminv1.WaitingSubscription{Group: group, Summary: t.GetSummary(), Mend: t.GetMend()})
 		}
 	}
-	add(s.Parts.Config.Group, causes.SubscriptionWaits(s.Parts.Desired.SubscriptionLoss()))
-	for _, h := range s.Parts.Node.Health().Sites {
-		if h.GetGroup() != s.Parts.Config.Group {
+	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
+	for _, h := range s.Node.Health().Sites {
+		if h.GetGroup() != s.Config.Group {
 			add(h.GetGroup(), h.GetTrouble())
 		}
 	}
@@ -56,18 +56,18 @@ func (s *Server) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
 }
 
 // subscriptionDeletions lists the tags that the waiting change would remove.
-func (s *Server) subscriptionDeletions(
+func (s *CatalogHandlers) subscriptionDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
-	group, snap := s.Parts.Config.Group, s.Parts.Node.Catalog()
-	waits := s.Parts.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
+	group, snap := s.Config.Group, s.Node.Catalog()
+	waits := s.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
 	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
 	if !waits {
 		return resp, nil
 	}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
-	for raw := range s.Parts.Desired.WouldRemove(snap, last) {
+	for raw := range s.Desired.WouldRemove(snap, last) {
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit {
 			resp.Next = last.String()
 			break
@@ -80,26 +80,26 @@ func (s *Server) subscriptionDeletions(
 }
 
 // allowSubscription makes the waiting change the group's setting.
-func (s *Server) allowSubscription(
+func (s *CatalogHandlers) allowSubscription(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	group, snap := s.Parts.Config.Group, s.Parts.Node.Catalog()
+	group, snap := s.Config.Group, s.Node.Catalog()
 	switch {
 	case len(req.GetRefs()) > 0 || !req.GetAll() && req.GetGroup() == "":
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s is not headquarters, so only its changed subscription "+
 			"can be allowed here, and only as a whole; run fanoutctl deletions allow --group %[1]s, or name the refs at "+
 			"an agent of headquarters", group)
-	case !s.Parts.Desired.HoldsSubscription(snap):
+	case !s.Desired.HoldsSubscription(snap):
 		return nil, status.Errorf(codes.FailedPrecondition, "no change of the subscription waits at %s, the root of %s; "+
-			"change subscribe in the configuration of all members, and restart them", s.Parts.Config.Site, group)
+			"change subscribe in the configuration of all members, and restart them", s.Config.Site, group)
 	}
 	resp := &adminv1.AllowDeletionsResponse{Group: group}
-	for range s.Parts.Desired.WouldRemove(snap, catalog.Ref{}) {
+	for range s.Desired.WouldRemove(snap, catalog.Ref{}) {
 		resp.Settled++
 	}
-	if err := s.Parts.Node.Change(ctx, actor, s.Parts.Node.OwnSettings()); err != nil {
+	if err := s.Node.Change(ctx, actor, s.Node.OwnSettings()); err != nil {
 		return nil, changeStatus(err)
 	}
-	s.Parts.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", resp.GetSettled(), actor))
+	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", resp.GetSettled(), actor))
 	return resp, nil
 }

@@ -9,12 +9,21 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// TakeOver implements adminv1.AdminServiceServer.
+func (s *CatalogHandlers) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
+	return atHeadquarters(ctx, s.Base, "take repositories over", route.ChangeCatalog, req, adminv1.AdminServiceClient.TakeOver,
+		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
+			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
+		})
+}
+
 // takeOver lets sites in shadow mode change what a replication rule of Harbor filled before, or takes that back. It can
 // be repeated, and a repetition replaces what the rule had before.
-func (s *Server) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {
+func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {
 	var next []catalog.Takeover
 	if !req.GetUndo() {
 		if len(req.GetRepositories()) == 0 {
@@ -31,9 +40,9 @@ func (s *Server) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, act
 	has := func(list []catalog.Takeover, id string) bool {
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
-	held := catalog.Takeovers(s.Parts.Node.Catalog().Access())
+	held := catalog.Takeovers(s.Node.Catalog().Access())
 	change := func(t catalog.Takeover, undo bool) error {
-		return s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
+		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
 			Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}}})
 	}
 	for _, t := range next {
@@ -51,10 +60,10 @@ func (s *Server) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, act
 		}
 	}
 	if req.GetUndo() {
-		s.Parts.Events.Normal("GivenBack", "", fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
+		s.Events.Normal("GivenBack", "", fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
 		return nil
 	}
-	s.Parts.Events.Normal("TakenOver", "", fmt.Sprintf("%s at %s (rule %s), by %s", strings.Join(req.GetRepositories(), ", "),
+	s.Events.Normal("TakenOver", "", fmt.Sprintf("%s at %s (rule %s), by %s", strings.Join(req.GetRepositories(), ", "),
 		strings.Join(req.GetSites(), ", "), req.GetRule(), actor))
 	return nil
 }

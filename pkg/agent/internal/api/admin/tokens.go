@@ -27,20 +27,20 @@ import (
 const tokenValid = 24 * time.Hour
 
 // CreateToken implements adminv1.AdminServiceServer.
-func (s *Server) CreateToken(
+func (s *AccessHandlers) CreateToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest,
 ) (*adminv1.CreateTokenResponse, error) {
-	return atHeadquarters(ctx, s, "create tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.CreateToken,
+	return atHeadquarters(ctx, s.Base, "create tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.CreateToken,
 		s.createToken)
 }
 
-func (s *Server) createToken(
+func (s *AccessHandlers) createToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {
-	if s.Parts.Identity == nil {
-		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Parts.Config.Group)
+	if s.Identity == nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
-	if _, err := s.Parts.Issuer.Authority(ctx); err != nil && s.Parts.Node.Catalog().Access().GetAuthority() == nil {
+	if _, err := s.Issuer.Authority(ctx); err != nil && s.Node.Catalog().Access().GetAuthority() == nil {
 		return nil, status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
 			"configuration of one, to the directory of 'fanoutctl ca init'")
 	}
@@ -52,28 +52,28 @@ func (s *Server) createToken(
 		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
 			issuer.MaxTokenValid, valid)
 	}
-	t, err := s.Parts.Issuer.NewToken(req)
+	t, err := s.Issuer.NewToken(req)
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.CreateTokenResponse{Token: t, Authorities: s.Parts.Identity.AuthoritySums(),
-		Addresses: s.Parts.Issuer.AddressesAbove(ctx, s, t.GetGroup())}
+	resp := &adminv1.CreateTokenResponse{Token: t, Authorities: s.Identity.AuthoritySums(),
+		Addresses: s.Issuer.AddressesAbove(ctx, s.Groups, t.GetGroup())}
 	if len(resp.GetAddresses()) == 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
 	t.Key, t.CreatedBy, t.EndsAt = req.GetKey(), actor, timestamppb.New(time.Now().Add(valid))
-	table := s.Parts.Node.Catalog().Access()
+	table := s.Node.Catalog().Access()
 	issuer.Stamp(ctx, table, t)
 	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
-	s.Parts.Node.WaitForLevel(ctx, catalog.AccessLevel)
-	if err := s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
+	s.Node.WaitForLevel(ctx, catalog.AccessLevel)
+	if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
 		AddToken: &catalogv1.AddToken{Token: t}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
-	s.Parts.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
+	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
 	if user := t.GetUser(); user != "" {
 		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
 			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See 'fanoutctl access apply --help'."}
@@ -88,10 +88,10 @@ func (s *Server) createToken(
 }
 
 // Tokens implements adminv1.AdminServiceServer. People see the tokens of the groups that they may view.
-func (s *Server) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
-	return atHeadquarters(ctx, s, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
+func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
+	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
-			now, snap := time.Now(), s.Parts.Node.Catalog()
+			now, snap := time.Now(), s.Node.Catalog()
 			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
 				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||
 					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
@@ -100,22 +100,22 @@ func (s *Server) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*admin
 }
 
 // DeleteToken implements adminv1.AdminServiceServer.
-func (s *Server) DeleteToken(
+func (s *AccessHandlers) DeleteToken(
 	ctx context.Context, req *adminv1.DeleteTokenRequest,
 ) (*adminv1.DeleteTokenResponse, error) {
-	return atHeadquarters(ctx, s, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
+	return atHeadquarters(ctx, s.Base, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 		func(ctx context.Context, req *adminv1.DeleteTokenRequest, actor string) (*adminv1.DeleteTokenResponse, error) {
-			tokens := s.Parts.Node.Catalog().Tokens()
+			tokens := s.Node.Catalog().Tokens()
 			if !slices.ContainsFunc(tokens, func(t *catalogv1.JoinToken) bool {
 				return slices.Equal(t.GetKey(), req.GetKey()) && t.GetGroup() == req.GetGroup()
 			}) {
 				return nil, status.Error(codes.NotFound, "there is no such token; it may have ended")
 			}
-			if err := s.Parts.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
+			if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
 				DeleteToken: &catalogv1.DeleteToken{Key: req.GetKey()}}}); err != nil {
 				return nil, changeStatus(err)
 			}
-			s.Parts.Events.Normal("TokenDeleted", "", "of "+req.GetGroup()+", by "+actor)
+			s.Events.Normal("TokenDeleted", "", "of "+req.GetGroup()+", by "+actor)
 			return &adminv1.DeleteTokenResponse{}, nil
 		})
 }

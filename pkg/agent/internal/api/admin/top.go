@@ -31,41 +31,41 @@ const (
 
 // Top implements adminv1.AdminServiceServer. The root asks the members of its group, and the roots of the groups
 // below it.
-func (s *Server) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.TopResponse, error) {
+func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.TopResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if req.GetHere() {
-		return s.Parts.ownTransfers(), nil
+		return s.ownTransfers(), nil
 	}
-	t, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Top,
+	t, err := route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
 		})
 	if route.WithoutRoot(err) {
-		t = s.Parts.ownTransfers()
-		t.Absent = append(t.Absent, &adminv1.Absent{Group: s.Parts.Config.Group, Reason: wording.Of(err)})
+		t = s.ownTransfers()
+		t.Absent = append(t.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return t, nil
 	}
 	return t, err
 }
 
 // ownTransfers lists the transfers of this site.
-func (p *Parts) ownTransfers() *adminv1.TopResponse {
+func (s *StatusHandlers) ownTransfers() *adminv1.TopResponse {
 	t := &adminv1.TopResponse{AsOf: timestamppb.Now()}
-	roster := p.Node.Roster()
-	for _, f := range source.Transfers(p.Sites.Fetcher.Active()) {
-		t.Transfers = append(t.Transfers, p.transferOf(f, roster))
+	roster := s.Node.Roster()
+	for _, f := range source.Transfers(s.Fetcher.Active()) {
+		t.Transfers = append(t.Transfers, s.transferOf(f, roster))
 	}
 	limitTop(t, topPerAgent)
 	return t
 }
 
 // transferOf describes a blob that this site fetches.
-func (p *Parts) transferOf(f transfer.Progress, roster tree.Roster) *adminv1.Transfer {
+func (s *StatusHandlers) transferOf(f transfer.Progress, roster tree.Roster) *adminv1.Transfer {
 	x := &adminv1.Transfer{
-		Group: p.Config.Group, Site: p.Config.Site, From: f.Source.Site, Ref: f.Request.Repository + ":" +
+		Group: s.Config.Group, Site: s.Config.Site, From: f.Source.Site, Ref: f.Request.Repository + ":" +
 			f.Request.Tag,
 		Digest: f.Digest, Size: f.Size, Have: f.Have, Rate: f.Rate, Since: timestamppb.New(f.Since), Queued: f.Queued,
 		Pieces:     uint64((f.Size + store.PieceSize - 1) / store.PieceSize),
@@ -82,10 +82,10 @@ func (p *Parts) transferOf(f transfer.Progress, roster tree.Roster) *adminv1.Tra
 	case f.Source.Upstream:
 		x.FromGroup = roster.Parent
 	default:
-		x.FromGroup = p.Config.Group
+		x.FromGroup = s.Config.Group
 	}
 	if f.Err != nil {
-		x.Error = p.Explainer.Summarize(f.Err)
+		x.Error = s.Explainer.Summarize(f.Err)
 	}
 	return x
 }
@@ -116,15 +116,14 @@ func (p topScope) includesGroup(group string) bool {
 }
 
 // gatherTop asks all agents on the route to a scope for their transfers. The answer lists those that did not answer.
-func (s *Server) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
-	p := s.Parts
-	out := p.ownTransfers()
+func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
+	out := s.ownTransfers()
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
-	answers, absent := route.Each(ctx, p.Router, actor, func(h *treev1.SiteHealth) bool {
-		return h.GetRegistryType() != "none" && scope.includesMember(p.Config.Group, h.GetSite())
+	answers, absent := route.Each(ctx, s.Router, actor, func(h *treev1.SiteHealth) bool {
+		return h.GetRegistryType() != "none" && scope.includesMember(s.Config.Group, h.GetSite())
 	}, scope.includesGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
-		return c.Top(ctx, &adminv1.TopRequest{Here: group == p.Config.Group})
+		return c.Top(ctx, &adminv1.TopRequest{Here: group == s.Config.Group})
 	})
 	out.Absent = absent
 	for _, t := range answers {

@@ -30,7 +30,7 @@ func TestTop_Bounded(t *testing.T) {
 
 // TestTop_Transfer: a transfer has the group that a blob comes from, and the number of complete pieces.
 func TestTop_Transfer(t *testing.T) {
-	p := partsOf("gd-a", "hq/gd")
+	s := &StatusHandlers{Base: baseOf("gd-a", "hq/gd")}
 	roster := tree.Roster{Parent: "hq"}
 	flight := func(have int64, s transfer.Source) transfer.Progress {
 		return transfer.Progress{Digest: "sha256:1", Size: 2*store.PieceSize + 1, Have: have, Source: s,
@@ -46,7 +46,7 @@ func TestTop_Transfer(t *testing.T) {
 		{flight(2*store.PieceSize, transfer.Source{Site: "gd-b"}), "hq/gd", 2},
 		{flight(2*store.PieceSize+1, transfer.Source{Site: "sz-a", Addr: source.BelowScheme + "hq/gd/sz", Upstream: true}), "hq/gd/sz", 3},
 	} {
-		got := p.transferOf(tt.f, roster)
+		got := s.transferOf(tt.f, roster)
 		if got.GetFromGroup() != tt.from || got.GetPiecesHave() != tt.pieces || got.GetPieces() != 3 ||
 			got.GetRef() != "team/app:1" || got.GetSite() != "gd-a" {
 			t.Errorf("%v", got)

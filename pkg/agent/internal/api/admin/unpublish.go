@@ -20,9 +20,13 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -30,6 +34,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
+
+// RecordHandlers change published records: they unpublish, undo, purge, and resolve conflicts.
+type RecordHandlers struct {
+	*Base
+	Env       *env.Env
+	Registry  *local.Registry // nil at a witness
+	Desired   *desired.View
+	Content   *source.Local
+	Sites     *source.Sites
+	Auditor   *audit.Auditor
+	Publisher *publish.Publisher
+	Explainer *causes.Explainer
+	Tracer    telemetry.Tracer
+}
 
 // retryChanged repeats an attempt while the ref changes during it.
 func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
@@ -41,38 +59,38 @@ func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attem
 			return res, err
 		}
 	}
-	return nil, keepsChanging(ref)
+	return nil, status.Errorf(codes.Aborted, "%s keeps changing; try again", ref)
 }
 
 // Unpublish implements adminv1.AdminServiceServer.
-func (s *Server) Unpublish(ctx context.Context, req *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
-	return atHeadquarters(ctx, s, "unpublish", route.ChangeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
+func (s *RecordHandlers) Unpublish(ctx context.Context, req *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
+	return atHeadquarters(ctx, s.Base, "unpublish", route.ChangeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
 }
 
-func (s *Server) unpublish(
+func (s *RecordHandlers) unpublish(
 	ctx context.Context, req *adminv1.UnpublishRequest, actor string,
 ) (*adminv1.UnpublishResponse, error) {
 	ref, err := overview.ParseRef(req.GetRef())
 	if err != nil {
 		return nil, err
 	}
-	ctx = s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UnpublishResponse, error) {
-		rec, err := s.Parts.Overview.Named(ref)
+	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	return retryChanged(ctx, s.Env, ref, func() (*adminv1.UnpublishResponse, error) {
+		rec, err := s.Overview.Named(ref)
 		if err != nil {
 			return nil, err
 		}
 		already := catalog.Tombstone(rec)
 		if !already {
-			if rec, err = s.Parts.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
+			if rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
 				return nil, err
 			} else if err != nil {
-				return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+				return nil, s.Explainer.CallerError(ctx, ref, err)
 			}
 		}
 		resp := &adminv1.UnpublishResponse{
 			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
-			UndoUntil: timestamppb.New(s.Parts.Desired.UndoUntil(rec)),
+			UndoUntil: timestamppb.New(s.Desired.UndoUntil(rec)),
 			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
 		}
 		if catalog.IsPurge(rec) {
@@ -83,29 +101,29 @@ func (s *Server) unpublish(
 }
 
 // Undo implements adminv1.AdminServiceServer.
-func (s *Server) Undo(ctx context.Context, req *adminv1.UndoRequest) (*adminv1.UndoResponse, error) {
-	return atHeadquarters(ctx, s, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
+func (s *RecordHandlers) Undo(ctx context.Context, req *adminv1.UndoRequest) (*adminv1.UndoResponse, error) {
+	return atHeadquarters(ctx, s.Base, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
 }
 
-func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor string) (*adminv1.UndoResponse, error) {
+func (s *RecordHandlers) undo(ctx context.Context, req *adminv1.UndoRequest, actor string) (*adminv1.UndoResponse, error) {
 	ref, err := overview.ParseRef(req.GetRef())
 	if err != nil {
 		return nil, err
 	}
-	return retryChanged(ctx, s.Parts.Env, ref, func() (*adminv1.UndoResponse, error) {
-		rec, ok := s.Parts.Node.Catalog().Get(ref)
+	return retryChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
+		rec, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return nil, status.Errorf(codes.NotFound,
 				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
-					"'fanoutctl images --all' lists them", ref, wording.Days(s.Parts.Node.Catalog().HoldTime()))
+					"'fanoutctl images --all' lists them", ref, wording.Days(s.Node.Catalog().HoldTime()))
 		}
 		if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
-				ref, s.Parts.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
+				ref, s.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
-		rec = s.Parts.Desired.Project(rec) // an expired record may have releases
-		if catalog.IsPurge(rec) || s.Parts.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
+		rec = s.Desired.Project(rec) // an expired record may have releases
+		if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
 			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
 				"push another image", ref)
 		}
@@ -113,23 +131,23 @@ func (s *Server) undo(ctx context.Context, req *adminv1.UndoRequest, actor strin
 			return nil, err
 		}
 		s.undoSignatures(ctx, rec, actor)
-		tctx := s.Parts.Tracer.Join(ctx, peers.CallerTrace(ctx))
-		got, err := s.Parts.Tracer.TracePublish(tctx, telemetry.SpanUndo, ref, "", actor,
+		tctx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+		got, err := s.Tracer.TracePublish(tctx, telemetry.SpanUndo, ref, "", actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
-				return s.Parts.Publisher.Undo(ctx, rec, actor)
+				return s.Publisher.Undo(ctx, rec, actor)
 			})
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err
 		}
 		if err != nil {
-			return nil, s.Parts.Explainer.CallerError(ctx, ref, err)
+			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
-		s.Parts.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
+		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
 			got.GetTarget().GetDigest(), got.GetRevision(), actor))
 		digest := got.GetTarget().GetDigest()
-		back := promotion.DescribeBack(s.Parts.Node.Catalog().RolledBack(digest), ref.String(), digest)
+		back := promotion.DescribeBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
 		return &adminv1.UndoResponse{Ref: ref.String(), Digest: digest, Revision: got.GetRevision(),
-			Waiting: s.Parts.Overview.Without(ref, got), RolledBack: back}, nil
+			Waiting: s.Overview.Without(ref, got), RolledBack: back}, nil
 	})
 }
 
@@ -139,50 +157,50 @@ const deletedTogether = time.Minute
 
 // undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.
 // One that a person has unpublished stays deleted.
-func (s *Server) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
-	manifests := s.Parts.Content.Manifests(image.GetTarget().GetDigest())
-	for _, rec := range desired.Signatures(s.Parts.Node.Catalog(), image.GetRepository(), manifests...) {
+func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
+	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
+	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
 		together := catalog.Tombstone(rec) && rec.GetOrigin() != "" &&
 			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < deletedTogether
 		if !together && !catalog.Expired(rec) {
 			continue
 		}
-		ref, rec := catalog.RefOf(rec), s.Parts.Desired.Project(rec)
+		ref, rec := catalog.RefOf(rec), s.Desired.Project(rec)
 		err := s.findContent(ctx, ref, rec.GetTarget().GetDigest())
 		if err == nil {
-			_, err = s.Parts.Publisher.Undo(ctx, rec, actor)
+			_, err = s.Publisher.Undo(ctx, rec, actor)
 		}
 		if err != nil {
-			s.Parts.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
+			s.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
 		}
 	}
 }
 
 // findContent makes sure that some registry still has an image, so that it can be published again.
-func (s *Server) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
+func (s *RecordHandlers) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
-	if s.Parts.Registry != nil {
-		at := catalog.Ref{Repository: s.Parts.Registry.PlaceOf(ref.Repository, digest), Tag: ref.Tag}
-		target, _, err := s.Parts.Content.ReadClosure(ctx, at.Repository, digest)
+	if s.Registry != nil {
+		at := catalog.Ref{Repository: s.Registry.PlaceOf(ref.Repository, digest), Tag: ref.Tag}
+		target, _, err := s.Content.ReadClosure(ctx, at.Repository, digest)
 		if err == nil {
-			err = s.Parts.Auditor.CheckContent(ctx, at, target)
+			err = s.Auditor.CheckContent(ctx, at, target)
 		}
 		if err == nil {
 			return nil
 		}
-		failures = append(failures, s.Parts.Config.Site+": "+wording.Error(err))
+		failures = append(failures, s.Config.Site+": "+wording.Error(err))
 	}
-	rec, _ := s.Parts.Node.Catalog().Get(ref)
+	rec, _ := s.Node.Catalog().Get(ref)
 	purpose := &transferv1.Purpose{Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
 		Root: digest}
 	for _, m := range s.otherMembers() {
-		_, err := s.Parts.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
+		_, err := s.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
 		if err == nil {
 			return nil
 		}
 		failures = append(failures, m.Site+": "+wording.Error(err))
 	}
-	if _, err := s.Parts.Sites.AskManifests(ctx, s.Parts.Sites.ChildrenWith(ref.Repository), purpose, digest,
+	if _, err := s.Sites.AskManifests(ctx, s.Sites.ChildrenWith(ref.Repository), purpose, digest,
 		false); err == nil {
 		return nil // headquarters fetches it from there
 	}

@@ -11,16 +11,16 @@ import (
 )
 
 // raise makes a published image urgent, and returns its new record. Below the feature level nothing changes.
-func (s *Server) raise(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
+func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	p, ref := s.Parts, catalog.RefOf(rec)
-	raised, err := keeper.WhileChanged(ctx, p.Env, p.Node.DiskTrouble, func() (*catalogv1.Record, error) {
-		return p.Publisher.Raise(ctx, p.Desired.Project(rec), actor)
+	ref := catalog.RefOf(rec)
+	raised, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
+		return s.Publisher.Raise(ctx, s.Desired.Project(rec), actor)
 	})
-	return p.Desired.Project(raised), p.Explainer.CallerError(ctx, ref, err)
+	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)
 }
 
 // urgentNote says until when a record is urgent; "" if it is not. fanoutctl recognises its first words.

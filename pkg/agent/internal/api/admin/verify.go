@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -38,15 +39,15 @@ const (
 type sendVerify func(*adminv1.VerifyResponse) error
 
 // View implements adminv1.AdminServiceServer.
-func (s *Server) View(ctx context.Context, req *adminv1.ViewRequest) (*adminv1.ViewResponse, error) {
-	return atSite(ctx, s, req.GetSite(), req, adminv1.AdminServiceClient.View, func() (*adminv1.ViewResponse, error) {
-		return s.Parts.Auditor.OwnView(req.GetWithin()), nil
+func (s *SiteHandlers) View(ctx context.Context, req *adminv1.ViewRequest) (*adminv1.ViewResponse, error) {
+	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.View, func() (*adminv1.ViewResponse, error) {
+		return s.Auditor.OwnView(req.GetWithin()), nil
 	})
 }
 
 // Verify implements adminv1.AdminServiceServer. The root compares the catalog of a site with its own, and the site
 // compares its registry with its catalog.
-func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse]) error {
+func (s *SiteHandlers) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse]) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -55,11 +56,11 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 	if req.GetRepair() && isAgent(actor) {
 		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
 	}
-	if req.GetSite() == s.Parts.Config.Site && peers.Forwarded(ctx) {
-		return s.Parts.verifyHere(ctx, req, actor, stream.Send)
+	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
+		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
-	err = route.StreamAtRoot(s.Parts.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
-		if h := s.Parts.Node.SiteHealth(req.GetSite()); h != nil {
+	err = route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
+		if h := s.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
 		if req.GetSite() != "" {
@@ -71,19 +72,19 @@ func (s *Server) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingS
 		// This site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{Kind: local.KindCatalogUnknown,
 			Reason: "this site may not have the newest catalog: " + wording.Of(err)}
-		return s.Parts.verifyHere(ctx, req, actor, withDifference(note, stream.Send))
+		return s.verifyHere(ctx, req, actor, withDifference(note, stream.Send))
 	}
 	return err
 }
 
-func (p *Parts) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
-	if err := p.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
+func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	if err := s.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
 		return err
 	}
 	if req.GetRepair() {
-		p.Logger.Info("verifying and repairing the registry", "actor", actor, "deep", req.GetDeep())
+		s.Logger.Info("verifying and repairing the registry", "actor", actor, "deep", req.GetDeep())
 	}
-	return p.Auditor.Verify(ctx, req, actor, send)
+	return s.Auditor.Verify(ctx, req, actor, send)
 }
 
 // withDifference adds a difference to the result of a site, before the last message.
@@ -103,7 +104,7 @@ func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
 }
 
 // verifyAll verifies all sites that are known here, some at a time.
-func (s *Server) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	var mu sync.Mutex
 	sendOne := func(m *adminv1.VerifyResponse) error {
 		mu.Lock()
@@ -112,7 +113,7 @@ func (s *Server) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, acto
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(sitesAtOnce)
-	for _, h := range s.Parts.Node.Health().Sites {
+	for _, h := range s.Node.Health().Sites {
 		g.Go(func() error {
 			r := &adminv1.VerifyRequest{
 				Site: h.GetSite(), Deep: req.GetDeep(), Repair: req.GetRepair(), TagsOnly: req.GetTagsOnly(),
@@ -125,7 +126,7 @@ func (s *Server) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, acto
 }
 
 // verifyKnown verifies a site that is known here. If the site can't be asked, that is its result, and no error.
-func (s *Server) verifyKnown(
+func (s *SiteHandlers) verifyKnown(
 	ctx context.Context, h *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
 ) error {
 	var err error
@@ -146,15 +147,15 @@ func (s *Server) verifyKnown(
 
 // verifySite compares the catalog of a site with this one, which takes one round trip if they are equal, and asks the
 // site to verify its registry.
-func (s *Server) verifySite(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
-	if req.GetSite() == s.Parts.Config.Site {
-		return s.Parts.verifyHere(ctx, req, actor, send)
+func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	if req.GetSite() == s.Config.Site {
+		return s.verifyHere(ctx, req, actor, send)
 	}
 	if err := s.checkSite(req.GetSite()); err != nil {
 		return err
 	}
-	client := s.Parts.Router.Site(ctx, req.GetSite())
-	difference, err := s.Parts.compareViews(peers.OnBehalf(ctx, actor), client, req)
+	client := s.Router.Site(ctx, req.GetSite())
+	difference, err := s.compareViews(peers.OnBehalf(ctx, actor), client, req)
 	if err != nil {
 		return err
 	}
@@ -166,7 +167,7 @@ func (s *Server) verifySite(ctx context.Context, req *adminv1.VerifyRequest, act
 }
 
 // compareViews returns how the catalog of a site differs from what this one has for its group, or nil.
-func (p *Parts) compareViews(
+func (s *SiteHandlers) compareViews(
 	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.VerifyRequest,
 ) (*adminv1.Difference, error) {
 	begin := time.Now()
@@ -180,9 +181,9 @@ func (p *Parts) compareViews(
 		if err != nil {
 			return nil, err
 		}
-		snap := p.Node.Catalog()
+		snap := s.Node.Catalog()
 		scope := audit.WholeCatalog()
-		if group := theirs.GetGroup(); group != p.Config.Group {
+		if group := theirs.GetGroup(); group != s.Config.Group {
 			g, ok := snap.Group(group)
 			if !ok {
 				return &adminv1.Difference{Kind: local.KindCatalogBehind,
@@ -212,3 +213,6 @@ func describeViews(own *catalogv1.Position, theirs *adminv1.ViewResponse) string
 	}
 	return fmt.Sprintf("its catalog differs from this one, both at revision %d", own.GetRevision())
 }
+
+// isAgent reports whether an actor is an agent, which may not ask for everything that a user may.
+func isAgent(actor string) bool { return strings.HasPrefix(actor, "site ") }

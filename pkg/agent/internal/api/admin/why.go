@@ -32,7 +32,7 @@ const whyTimeout = 10 * time.Second
 
 // Why implements adminv1.AdminServiceServer. The root answers for its group. It asks the root of the next group on
 // the route, and the last one asks the site itself.
-func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
+func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
@@ -42,30 +42,30 @@ func (s *Server) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.Why
 		return nil, err
 	}
 	if req.GetHere() && peers.Forwarded(ctx) {
-		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Parts.Why.LocalHop(ctx, ref)}}, nil
+		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}, nil
 	}
-	resp, err := route.AtRoot(ctx, s.Parts.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
+	resp, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.why(ctx, ref, req.GetSite(), actor)
 		})
-	if noRoot := s.Parts.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
-		return s.Parts.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
+	if noRoot := s.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
+		return s.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
 	}
 	return resp, err
 }
 
 // WhyWithoutRoot answers with what this agent knows itself, while its group has no root.
-func (p *Parts) WhyWithoutRoot(
+func (s *StatusHandlers) WhyWithoutRoot(
 	ctx context.Context, ref catalog.Ref, site, noRoot string,
 ) (*adminv1.WhyResponse, error) {
-	raw, rec := p.Desired.Record(ref)
+	raw, rec := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
-		Hops: []*adminv1.WhyHop{p.Why.LocalHop(ctx, ref)}}
-	fix := "start the members of " + p.Config.Group + " that are down"
-	if site == p.Config.Site {
+		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
+	fix := "start the members of " + s.Config.Group + " that are down"
+	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
-		p.Why.Judge(resp, raw, rec)
-		if !p.Node.Replayed() {
+		s.Diagnosis.Judge(resp, raw, rec)
+		if !s.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
 			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
@@ -75,93 +75,92 @@ func (p *Parts) WhyWithoutRoot(
 		}
 		return resp, nil
 	}
-	view := p.Node.Health(ref)
+	view := s.Node.Health(ref)
 	sh := overview.FindSite(view, site)
 	switch {
 	case sh == nil:
-		return nil, p.Overview.UnknownSite(view, site, "why "+ref.String())
+		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	case raw == nil: // it may be in the catalog all the same
-		return nil, status.Error(codes.Unavailable, status.Convert(p.Overview.UnknownRef(view, ref)).Message())
+		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
-	unknown := causes.New(causes.CauseNoRoot, "only the root of "+p.Config.Group+" would know", fix)
-	for _, g := range p.Why.Route(view, sh.GetGroup())[1:] {
+	unknown := causes.New(causes.CauseNoRoot, "only the root of "+s.Config.Group+" would know", fix)
+	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
 	}
 	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
 		Trouble: unknown})
-	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	s.Diagnosis.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
 	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
 	resp.Cause, resp.Mend = causes.CauseNoRoot, fix
 	return resp, nil
 }
 
 // why is the answer of the root. It begins with its own group.
-func (s *Server) why(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
-	p := s.Parts
-	raw, _ := p.Node.Catalog().Get(ref)
-	view := p.Node.Health(ref)
+func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
+	raw, _ := s.Node.Catalog().Get(ref)
+	view := s.Node.Health(ref)
 	sh := overview.FindSite(view, site)
 	if sh == nil {
-		if err := p.Overview.Swapped(view, ref, site); err != nil {
+		if err := s.Overview.Swapped(view, ref, site); err != nil {
 			return nil, err
 		}
-		return nil, p.Overview.UnknownSite(view, site, "why "+ref.String())
+		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
 	push := "" // that is not published yet
 	if !s.Tunnel {
 		var err error
-		if raw, push, err = p.Overview.FindNewest(ctx, ref); err != nil {
+		if raw, push, err = s.Overview.FindNewest(ctx, ref); err != nil {
 			return nil, err
 		}
-		view = p.Node.Health(ref)
+		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
-	groups := p.Why.Route(view, sh.GetGroup())
+	groups := s.Diagnosis.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, raw, actor)
-	p.addTransfer(resp.Hops)
+	s.addTransfer(resp.Hops)
 	if s.Tunnel {
 		return resp, nil // the group above makes the answer
 	}
-	if !p.Config.Headquarters() {
-		resp.Notes = append(resp.Notes, p.noteAbove(resp.Hops[0]))
+	if !s.Config.Headquarters() {
+		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
 	}
 	if push != "" {
 		resp.Notes = append(resp.Notes, push)
 	}
-	resp.Notes = slices.Concat(resp.Notes, p.Overview.LostPushes(ref),
-		overview.DescribeUnread(p.Overview.UnreadRegistries()), p.Overview.UnlistedPushes(view))
-	resp.Unpublished = slices.DeleteFunc(p.Overview.UnpublishedPushesOf(view, ref),
+	resp.Notes = slices.Concat(resp.Notes, s.Overview.LostPushes(ref),
+		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
+	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	p.Why.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	s.Diagnosis.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
 	return resp, nil
 }
 
 // noteAbove describes what an answer that begins below headquarters lacks.
-func (p *Parts) noteAbove(own *adminv1.WhyHop) string {
-	group := p.Config.Group
+func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
+	group := s.Config.Group
 	if own.GetDetachedSince() != nil {
 		return fmt.Sprintf("asked at %s, which is attached to no parent since %s: newer revisions above are not "+
 			"known here", group, overview.FormatTime(own.GetDetachedSince()))
 	}
-	if cut := p.Overview.CutOff(); cut != nil {
+	if cut := s.Overview.CutOff(); cut != nil {
 		return fmt.Sprintf("asked at %s; %s %s", group, cut.GetGroup(), overview.DescribeCutOff(cut))
 	}
 	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", group, grouppath.Parent(group))
 }
 
 // hops returns the hops from this group down to the site.
-func (s *Server) hops(
+func (s *StatusHandlers) hops(
 	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
 	raw *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
-	d := s.Parts.Why
+	d := s.Diagnosis
 	reported := func(from int) {
 		for _, g := range groups[from:] {
 			hops = append(hops, d.ReportedHop(view, g, "", ref, raw))
 		}
 		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, raw))
 	}
-	if raw != nil && states.Of(s.Parts.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
+	if raw != nil && states.Of(s.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
 		reported(0)
 		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(groups, ref)
 		return hops, nil
@@ -183,7 +182,7 @@ func (s *Server) hops(
 	hops = append(hops, s.ownHop(view, groups[0], ref, raw))
 	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, sh.GetSite(), actor)
 	if err == nil && len(below.GetHops()) > 0 {
-		return append(hops, s.Parts.fillUnknown(view, groups, sh, ref, raw, below.GetHops())...), below.GetNotes()
+		return append(hops, s.fillUnknown(view, groups, sh, ref, raw, below.GetHops())...), below.GetNotes()
 	}
 	reported(1)
 	if err != nil && hops[1].GetAway() == "" {
@@ -195,17 +194,17 @@ func (s *Server) hops(
 	return hops, nil
 }
 
-func (s *Server) ownHop(
+func (s *StatusHandlers) ownHop(
 	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
-	h := s.Parts.Why.ReportedHop(view, own, "", ref, raw)
-	s.Parts.Why.RefreshHop(h, ref)
+	h := s.Diagnosis.ReportedHop(view, own, "", ref, raw)
+	s.Diagnosis.RefreshHop(h, ref)
 	return h
 }
 
 // fillUnknown replaces hops that the group below does not know by what is known here: a root that was elected just now
 // knows less than the one above.
-func (p *Parts) fillUnknown(
+func (s *StatusHandlers) fillUnknown(
 	view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
 	raw *catalogv1.Record, hops []*adminv1.WhyHop,
 ) []*adminv1.WhyHop {
@@ -218,7 +217,7 @@ func (p *Parts) fillUnknown(
 		if i == len(hops)-1 {
 			site = sh.GetSite()
 		}
-		if known := p.Why.ReportedHop(view, groups[at], site, ref, raw); states.Of(known) != states.Unknown {
+		if known := s.Diagnosis.ReportedHop(view, groups[at], site, ref, raw); states.Of(known) != states.Unknown {
 			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}
@@ -236,13 +235,13 @@ func withSite(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
 }
 
 // askMember asks a member of this group about itself.
-func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.WhyHop, error) {
-	if site == s.Parts.Config.Site {
-		return s.Parts.Why.LocalHop(ctx, ref), nil
+func (s *StatusHandlers) askMember(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.WhyHop, error) {
+	if site == s.Config.Site {
+		return s.Diagnosis.LocalHop(ctx, ref), nil
 	}
 	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
-	resp, err := s.Parts.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
+	resp, err := s.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
 		Here: true})
 	if err != nil {
 		return nil, err
@@ -254,28 +253,28 @@ func (s *Server) askMember(ctx context.Context, site string, ref catalog.Ref, ac
 }
 
 // askBelow asks the root of the next group on the route, through its tunnel.
-func (s *Server) askBelow(
+func (s *StatusHandlers) askBelow(
 	ctx context.Context, group string, ref catalog.Ref, site, actor string,
 ) (*adminv1.WhyResponse, error) {
 	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
-	return s.Parts.Router.Group(group).Why(peers.OnBehalf(ctx, actor),
+	return s.Router.Group(group).Why(peers.OnBehalf(ctx, actor),
 		&adminv1.WhyRequest{Ref: ref.String(), Site: site})
 }
 
 // addTransfer adds to this group's hop the progress of a blob that a group further down waits for. It may pass
 // through here though this site does not need it for the ref.
-func (p *Parts) addTransfer(hops []*adminv1.WhyHop) {
+func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 	wanted := ""
 	for _, h := range hops {
 		if b := h.GetBlob(); b != nil {
 			wanted = b.GetDigest()
 		}
 	}
-	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != p.Config.Site {
+	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != s.Config.Site {
 		return
 	}
-	for _, f := range source.Transfers(p.Sites.Fetcher.Active()) {
+	for _, f := range source.Transfers(s.Fetcher.Active()) {
 		if f.Digest == wanted || hops[0].GetBlob() == nil && f.Request.Delta.Target == wanted {
 			hops[0].Blob = source.BlobProgress(f)
 		}

@@ -65,7 +65,7 @@ func (pl *Planner) Items(
 		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
 			return nil, nil, overview.NotPublishable(target)
 		}
-		if fault := pl.Policies().StopsPromotion(target.Repository); fault != "" {
+		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
 			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
 		}
 		out = append(out, it)
@@ -121,7 +121,7 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the registry of headquarters' root %s no longer has all of %s (%s); push it again", pl.Config.Site, digest, pl.Explainer.Summarize(err))
 	}
-	found, err := pl.ReferrersOf(ctx, ref, digest, closure.Manifests)
+	found, err := pl.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}

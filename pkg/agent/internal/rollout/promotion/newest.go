@@ -53,7 +53,7 @@ type promotable struct {
 // inCatalog reports whether the catalog knows the digest that the user named, so that no registry has to be asked for
 // it.
 func (pl *Planner) inCatalog(x promotable) bool {
-	raw, rec := pl.Record(x.ref)
+	raw, rec := pl.Desired.Record(x.ref)
 	for _, t := range catalog.Content(raw) {
 		if t.Descriptor.GetDigest() == x.digest {
 			return true
@@ -155,7 +155,7 @@ func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool)
 			site, p.ref), nil
 	}
 	why := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, p.ref, wording.Of(err))
-	_, rec := pl.Record(p.ref)
+	_, rec := pl.Desired.Record(p.ref)
 	lost := pl.lostSince(site)
 	if found || !lost.IsZero() && rec.GetPublishedAt().AsTime().Sub(lost) > causes.MaxClockDifference {
 		return why, nil
@@ -177,7 +177,7 @@ func (pl *Planner) lostSince(site string) time.Time {
 
 // offerPublished returns how to promote what the catalog has, as the end of an error about something newer.
 func (pl *Planner) offerPublished(p promotable) string {
-	_, rec := pl.Record(p.ref)
+	_, rec := pl.Desired.Record(p.ref)
 	if p.digest != "" || rec == nil || rec.GetDeleted() {
 		return ""
 	}

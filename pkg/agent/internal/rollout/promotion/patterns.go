@@ -122,7 +122,7 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 				listed = false
 				break
 			}
-			if repository, ok := pl.CatalogName(name); ok && !known[repository] {
+			if repository, ok := pl.Names.CatalogName(name); ok && !known[repository] {
 				added, known[repository] = append(added, repository), true
 			}
 		}

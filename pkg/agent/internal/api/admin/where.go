@@ -15,33 +15,32 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
+
+// StatusHandlers show where images are, and why they have not arrived.
+type StatusHandlers struct {
+	*Base
+	Desired   *desired.View
+	Content   *source.Local
+	Fetcher   *transfer.Fetcher
+	Diagnosis *diagnose.Why
+	Groups    *GroupHandlers
+	Explainer *causes.Explainer
+}
 
 // maxPendingShown bounds the refs in one answer of Pending.
 const maxPendingShown = 1000
 
-// Tree implements adminv1.AdminServiceServer.
-func (s *Server) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreamingServer[adminv1.TreeResponse]) error {
-	actor, err := s.actor(stream.Context())
-	if err != nil {
-		return err
-	}
-	return route.WatchAtRoot(s.Parts.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
-		func(noRoot string) error {
-			t := s.Parts.Overview.Tree(req.GetGroup())
-			if len(t.GetGroups()) == 0 {
-				return s.Parts.Overview.UnknownGroup(s.Parts.Node.Health(), req.GetGroup())
-			}
-			t.NoRoot = cmp.Or(noRoot, t.GetNoRoot())
-			return stream.Send(t)
-		})
-}
-
 // Where implements adminv1.AdminServiceServer.
-func (s *Server) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingServer[adminv1.WhereResponse]) error {
+func (s *StatusHandlers) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingServer[adminv1.WhereResponse]) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
@@ -51,14 +50,14 @@ func (s *Server) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingSer
 		return err
 	}
 	var sent *adminv1.WhereResponse
-	return route.WatchAtRoot(s.Parts.Router, actor, route.ReadSites, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Where,
+	return route.WatchAtRoot(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Where,
 		func(noRoot string) error {
-			rec, err := s.Parts.Overview.Find(stream.Context(), ref)
+			rec, err := s.Overview.Find(stream.Context(), ref)
 			if err != nil {
 				return err
 			}
-			w := s.Parts.Overview.WhereNow(stream.Context(), req, ref, rec)
-			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Parts.Content.ClosureSize(rec)
+			w := s.Overview.WhereNow(stream.Context(), req, ref, rec)
+			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Content.ClosureSize(rec)
 			asOf := w.AsOf
 			if w.AsOf = nil; proto.Equal(w, sent) {
 				return nil // another ref has changed
@@ -70,22 +69,22 @@ func (s *Server) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingSer
 }
 
 // Pending implements adminv1.AdminServiceServer.
-func (s *Server) Pending(
+func (s *StatusHandlers) Pending(
 	req *adminv1.PendingRequest, stream grpc.ServerStreamingServer[adminv1.PendingResponse],
 ) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Parts.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
+	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
 		func(string) error {
 			limit := maxPendingShown
 			if req.GetAll() && !req.GetWatch() {
 				limit = math.MaxInt
 			}
-			for refs := s.Parts.pendingRefs(req.GetSite(), limit); ; {
+			for refs := s.pendingRefs(req.GetSite(), limit); ; {
 				n := min(len(refs), maxPendingShown)
-				p := s.Parts.Overview.Pending(req.GetSite(), refs[:n])
+				p := s.Overview.Pending(req.GetSite(), refs[:n])
 				if p == nil {
 					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
 						req.GetSite())
@@ -99,13 +98,13 @@ func (s *Server) Pending(
 }
 
 // PendingAt returns refs that a site does not show as it should, or nil if the site is not known.
-func (p *Parts) PendingAt(site string) *adminv1.PendingResponse {
-	return p.Overview.Pending(site, p.pendingRefs(site, maxPendingShown))
+func (s *StatusHandlers) PendingAt(site string) *adminv1.PendingResponse {
+	return s.Overview.Pending(site, s.pendingRefs(site, maxPendingShown))
 }
 
 // pendingRefs returns at most limit refs that are pending at a site, sorted.
-func (p *Parts) pendingRefs(site string, limit int) []catalog.Ref {
-	refs := p.Node.PendingRefsAt(site, limit)
+func (s *StatusHandlers) pendingRefs(site string, limit int) []catalog.Ref {
+	refs := s.Node.PendingRefsAt(site, limit)
 	slices.SortFunc(refs, func(x, y catalog.Ref) int {
 		return cmp.Or(cmp.Compare(x.Repository, y.Repository), cmp.Compare(x.Tag, y.Tag))
 	})
@@ -113,7 +112,7 @@ func (p *Parts) pendingRefs(site string, limit int) []catalog.Ref {
 }
 
 // Images implements adminv1.AdminServiceServer.
-func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
+func (s *StatusHandlers) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
@@ -122,29 +121,29 @@ func (s *Server) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingS
 	if err := pattern.Repositories.Check(wanted); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	if s.Parts.Node.Catalog().Partial() != nil {
+	if s.Node.Catalog().Partial() != nil {
 		// An empty list has no message that could say it. This fails only for the web page, which does not use gRPC.
 		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
 	show := func() error {
-		return s.Parts.Overview.Images(stream.Context(), req, s.Parts.Content.ClosureSize, stream.Send)
+		return s.Overview.Images(stream.Context(), req, s.Content.ClosureSize, stream.Send)
 	}
 	if req.GetLocal() {
-		if err := s.Parts.Node.CheckReplayed(); err != nil {
+		if err := s.Node.CheckReplayed(); err != nil {
 			return err
 		}
 		return show()
 	}
-	err = route.StreamAtRoot(s.Parts.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
+	err = route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
 		if registry.ValidRepository(wanted) { // a person asks for this one
-			s.Parts.Overview.FindPushes(stream.Context(), wanted)
+			s.Overview.FindPushes(stream.Context(), wanted)
 		}
 		return show()
 	})
 	if route.WithoutRoot(err) {
 		st := status.Convert(err)
 		return status.Errorf(st.Code(), "%s; 'fanoutctl images --local' shows what site %s has", st.Message(),
-			s.Parts.Config.Site)
+			s.Config.Site)
 	}
 	return err
 }
