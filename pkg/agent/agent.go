@@ -122,6 +122,7 @@ type Agent struct {
 	Peers        *peers.Peers
 	member       *member.Member
 	router       *route.Router
+	meter        *traffic.Meter
 	desired      *desired.View
 	faults       *faults.Known
 	Queue        *queue.Queue

@@ -6,4 +6,4 @@ import (
 )
 
 // Dial returns how agents connect to others: directly, or else through the proxy of the environment.
-func Dial() enroll.Dialer { return peers.NewPeers(nil, nil, "", nil).Dial }
+func Dial() enroll.Dialer { return peers.NewPeers(nil, nil, "", nil, nil).Dial }

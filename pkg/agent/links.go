@@ -14,6 +14,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// openPeers prepares the connections to other agents, and the meter that counts their bytes.
+func (a *Agent) openPeers() (err error) {
+	if a.meter, err = traffic.OpenMeter(a.Store.Store, a.Logger); err != nil {
+		return err
+	}
+	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.countedTo, func(addr string, c net.Conn) net.Conn {
+		if a.Config.Headquarters() { // it has no link to a parent
+			return c
+		}
+		return a.meter.Count(c, func() bool { return a.isMember(addr) })
+	})
+	return nil
+}
+
 // countedTo returns the handler that counts the messages with an address.
 func (a *Agent) countedTo(addr string) stats.Handler {
 	return a.Counts.Links.Through(a.Config.Group, func() string {
@@ -31,17 +45,8 @@ func (a *Agent) isMember(addr string) bool {
 		slices.ContainsFunc(a.Node.Catalog().Members(), func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr })
 }
 
-// buildLinks creates the part that counts what the link to the parent carries.
+// buildLinks creates the part that reports what the link to the parent carries.
 func (a *Agent) buildLinks() error {
-	meter, err := traffic.OpenMeter(a.Store.Store, a.Logger)
-	if err != nil {
-		return err
-	}
-	if !a.Config.Headquarters() {
-		a.Peers.Dialer.Wrap = func(addr string, c net.Conn) net.Conn {
-			return meter.Count(c, func() bool { return a.isMember(addr) })
-		}
-	}
 	bits := func(l *rate.Limiter) int64 {
 		if bytes := l.Limit(); bytes != rate.Inf {
 			return 8 * int64(bytes)
@@ -49,7 +54,7 @@ func (a *Agent) buildLinks() error {
 		return 0
 	}
 	a.links = &traffic.Site{
-		Config: a.Config, Node: a.member, Meter: meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
+		Config: a.Config, Node: a.member, Meter: a.meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
 		Backlog: &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store},
 		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
 	}

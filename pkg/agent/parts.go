@@ -43,8 +43,10 @@ func (a *Agent) build() error {
 	if err != nil {
 		return err
 	}
-	a.explainer = &causes.Explainer{Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address}
-	a.explainer.HeldBytes = func(project string) int64 { return a.registry.HeldBytes(a.Node.Catalog(), project) }
+	a.explainer = &causes.Explainer{
+		Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address,
+		HeldBytes: func(project string) int64 { return a.registry.HeldBytes(a.Node.Catalog(), project) },
+	}
 	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
 		a.explainer.ConfigFile = file.String()
 	}
@@ -86,7 +88,7 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 		Config: a.Config, Env: a.env, Content: server, Metrics: a.Metrics, Logger: a.Logger,
 		Saved: func(n int64) {
 			a.Counts.Saved.WithLabelValues(telemetry.SavedDelta).Add(float64(n))
-			a.links.Meter.AddSaved(n)
+			a.meter.AddSaved(n)
 		},
 	})
 	if err != nil {
@@ -109,7 +111,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
-		History: a.history, Manifest: a.Store.Manifest, Router: a.router, Explain: a.explainer.Explain,
+		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,
 		Compare: func(ref catalog.Ref) { a.Queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
 	return err
@@ -180,13 +182,11 @@ func (a *Agent) buildReports() error {
 		Version: a.Version, Incarnation: a.Store.Incarnation(), OpenSince: a.RegistryOpenSince, Config: a.Config, Env: a.env,
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
-		Comparing: a.sweeper.Comparing, Faults: a.faults.All, RenewalProblem: a.issuer.Problem, Purges: a.purger.Report,
-		Sending: a.throttle.Sending,
+		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,
-		Checks: a.Checks, Spool: a.Store.Spool(), Existing: a.history.Existing.Images.Load, Spans: a.Tracer.Counts,
-		Lag:          a.overview.Overdue,
+		Checks: a.Checks, Spool: a.Store.Spool(), Existing: &a.history.Existing, Tracer: a.Tracer, Overview: a.overview,
 		Certificates: map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert},
 	}
 	return measures.Register(a.Metrics, a.Counts)

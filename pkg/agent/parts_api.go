@@ -24,8 +24,7 @@ func (a *Agent) buildRollouts(promotions *desired.Promotions) (err error) {
 	c := rollout.Config{
 		Group: a.Config.Group, Headquarters: a.Config.Headquarters(),
 		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify,
-		Node: a.Node, Propose: a.member.Change, OtherHistory: a.member.OtherHistory, Manifest: a.Store.Manifest,
-		Router: a.router, Promotions: promotions, AskReceipts: a.overview.AskReceipts,
+		Node: a.member, Store: a.Store, Router: a.router, Promotions: promotions, AskReceipts: a.overview.AskReceipts,
 		Values: a.Store, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.env,
 	}
 	if a.Config.Trust.Records == "signed" && a.Identity != nil {
@@ -42,11 +41,10 @@ func (a *Agent) buildAdmin() (err error) {
 	}
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
-		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs, Spool: a.Store.Spool(),
-		Explainer: a.explainer, Faults: a.faults.All, LinkRate: a.sites.Fetcher.LinkRate,
-		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Notifications: &a.publisher.Webhooks,
-		PolledAt: a.publisher.PolledAt, SearchMissing: a.missing.Search, Existing: a.history.Existing.Images.Load,
-		Unpublished: a.refs.AllUnpublished,
+		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs,
+		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
+		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Publisher: a.publisher,
+		Missing: a.missing, Existing: &a.history.Existing,
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
@@ -74,7 +72,7 @@ func (a *Agent) buildAdmin() (err error) {
 func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	why := &diagnose.Why{
 		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
-		Refs: a.refs, Explainer: a.explainer, ReadManifest: a.content.ReadManifest, Fetches: a.sites.Fetcher.Active,
+		Refs: a.refs, Explainer: a.explainer, Content: a.content, Fetcher: a.sites.Fetcher,
 		Compare: func(ref catalog.Ref) { a.Queue.Add(queue.KeyOf(ref)) },
 	}
 	// These two have locks, which all servers must share.

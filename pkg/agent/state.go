@@ -16,7 +16,6 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
@@ -45,7 +44,9 @@ func (a *Agent) openState() (err error) {
 	if a.RegistryOpenSince, err = setup.RegistryOpenSince(cfg, a.Store); err != nil {
 		return err
 	}
-	a.Peers = peers.NewPeers(a.env, a.Identity, cfg.Group, a.countedTo)
+	if err := a.openPeers(); err != nil {
+		return err
+	}
 	if a.Node, err = tree.New(a.treeConfig()); err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func TestWebhooksRefused(t *testing.T) {
 		a := &Agent{Config: cfg, Counts: telemetry.NewCounts(), Names: &naming.Names{}, webhookSecret: "Bearer right"}
 		a.publisher = &publish.Publisher{Deps: publish.Deps{Config: cfg, Counts: a.Counts, Logger: logger}}
 		a.publisher.Webhooks.Stored = time.Now()
-		a.doctor = &diagnose.Doctor{Config: cfg, Notifications: &a.publisher.Webhooks, PolledAt: a.publisher.PolledAt}
+		a.doctor = &diagnose.Doctor{Config: cfg, Publisher: a.publisher}
 		post := func(secret, body string, want int) {
 			t.Helper()
 			r := httptest.NewRequest(http.MethodPost, "/hooks/distribution", strings.NewReader(body))

@@ -178,7 +178,7 @@ func (c *Controller) askException(ctx context.Context, group, by string, x *cata
 // askException asks this group, or one below it, to add an exception to its freeze in a person's name.
 func (r *Runner) askException(ctx context.Context, group, by string, x *catalogv1.FreezeException) error {
 	if group == r.Group {
-		return r.Propose(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
+		return r.Node.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
 	}
 	_, err := route.ChangeGroup(ctx, r.Router, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: x},
 		adminv1.AdminServiceClient.SetFreeze)

@@ -17,23 +17,13 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tracing"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
-
-// Node is this site's member of its group. *tree.Node implements it.
-type Node interface {
-	Catalog() *catalog.Snapshot
-	Watch() (changed <-chan struct{}, stop func())
-	Health(refs ...catalog.Ref) tree.HealthView
-	WatchHealth() (changed <-chan struct{}, stop func())
-	RootContext(context.Context) (term context.Context, isRoot bool)
-	WatchRoster() (changed <-chan struct{}, stop func())
-}
 
 // Events records what fanoutctl events shows.
 type Events interface {
@@ -55,14 +45,9 @@ type Config struct {
 	Rollouts     config.Rollouts
 	Notify       []config.Notify
 
-	Node   Node
-	Router *route.Router
-	// Propose changes the catalog. It also succeeds if the change has no effect.
-	Propose func(ctx context.Context, actor string, c *catalogv1.Change) error
-	// OtherHistory reports whether a group below follows another history of the catalog.
-	OtherHistory func(*treev1.GroupHealth) bool
-	// Manifest reads a manifest that this site has stored.
-	Manifest   func(digest string) (store.Manifest, error)
+	Node       *member.Member
+	Router     *route.Router
+	Store      naming.Store
 	Promotions *desired.Promotions
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
@@ -144,22 +129,22 @@ func (r *Runner) runTerm(ctx context.Context) {
 		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation,
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...), Logger: r.Logger,
-		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Propose(ctx, "fanout", c) },
+		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
-			return FabricView{Groups: v.Groups, Sites: v.Sites, Other: r.OtherHistory, Receipt: receipts.check(), Pending: func(site string,
+			return FabricView{Groups: v.Groups, Sites: v.Sites, Other: r.Node.OtherHistory, Receipt: receipts.check(), Pending: func(site string,
 				ref catalog.Ref) *treev1.PendingRef {
 				return v.Pending(site, ref)
 			}}
 		},
 	}).init()
 	c.exceptions.ask = r.askException
-	c.signatures = &signatures{own: r.Group, manifest: r.Manifest, propose: r.Propose, logger: r.Logger,
+	c.signatures = &signatures{own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, logger: r.Logger,
 		promotions: r.Promotions}
 	steps := newStepFinder(r.reportStep)
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
-	archive := &archiver{propose: r.Propose, logger: r.Logger}
+	archive := &archiver{propose: r.Node.Change, logger: r.Logger}
 	defer r.count.Reset()
 	var notifying sync.WaitGroup
 	defer notifying.Wait()

@@ -33,12 +33,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
-	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // maxHops is how often a request may be forwarded: once for each group above, and once at headquarters.
@@ -49,20 +49,6 @@ const syncTimeout = 5 * time.Second
 
 // actor makes the changes that follow from requests.
 const actor = "fanoutd"
-
-// Node is this site's member of its group. *member.Member implements it.
-type Node interface {
-	Catalog() *catalog.Snapshot
-	Watch() (changed <-chan struct{}, stop func())
-	Sync(context.Context) error
-	Change(ctx context.Context, actor string, c *catalogv1.Change) error
-	ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (string, error)
-	IsRoot() bool
-	Removed() bool
-	Roster() tree.Roster
-	Servers() []tree.Server
-	Health(refs ...catalog.Ref) tree.HealthView
-}
 
 // Groups changes and lists the members of any group. The admin service implements it.
 type Groups interface {
@@ -81,7 +67,7 @@ type Service struct {
 type Issuer struct {
 	Config   *config.Config
 	Identity *identity.Source // nil without TLS
-	Node     Node
+	Node     *member.Member
 	Peers    *peers.Peers
 	Calls    *calls.Log
 	Events   *telemetry.Events

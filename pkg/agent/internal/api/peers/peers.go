@@ -72,9 +72,15 @@ type peer struct {
 	lastUse uint64 // by Peers.uses
 }
 
-// NewPeers returns connections for a site of a group. id is nil without TLS.
-func NewPeers(e *env.Env, id *identity.Source, group string, counted func(addr string) stats.Handler) *Peers {
-	return &Peers{identity: id, group: group, counted: counted, Dialer: newDialer(e), conns: map[peerKey]*peer{}}
+// NewPeers returns connections for a site of a group. id is nil without TLS. wrap replaces each new connection,
+// unless it is nil.
+func NewPeers(
+	e *env.Env, id *identity.Source, group string, counted func(addr string) stats.Handler,
+	wrap func(addr string, c net.Conn) net.Conn,
+) *Peers {
+	dialer := newDialer(e)
+	dialer.Wrap = wrap
+	return &Peers{identity: id, group: group, counted: counted, Dialer: dialer, conns: map[peerKey]*peer{}}
 }
 
 // connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts short.

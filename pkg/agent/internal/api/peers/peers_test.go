@@ -20,7 +20,7 @@ func TestPeersAreBounded(t *testing.T) {
 	srv := grpc.NewServer()
 	go func() { _ = srv.Serve(l) }()
 	defer srv.Stop()
-	p := NewPeers(nil, nil, "hq", nil)
+	p := NewPeers(nil, nil, "hq", nil, nil)
 	defer p.Close()
 	inUse, err := p.Conn(t.Context(), l.Addr().String())
 	if err != nil {

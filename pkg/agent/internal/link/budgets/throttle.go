@@ -13,7 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -36,19 +36,10 @@ const (
 	sendingPoll, sendingLasts = 500 * time.Millisecond, 3 * time.Second
 )
 
-// Node is this site's member of its group. *member.Member implements it.
-type Node interface {
-	Catalog() *catalog.Snapshot
-	Roster() tree.Roster
-	Replayed() bool
-	Watch() (changed <-chan struct{}, stop func())
-	WatchRoster() (changed <-chan struct{}, stop func())
-}
-
 // Throttle gives the rates that apply now to the two ends of this site's transfers.
 type Throttle struct {
 	Config  *config.Config
-	Node    Node
+	Node    *member.Member
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
 	Report  wait.Notifier // set when Sending changes

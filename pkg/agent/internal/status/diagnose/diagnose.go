@@ -9,7 +9,6 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/env"
@@ -33,6 +32,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
@@ -58,25 +58,16 @@ type Doctor struct {
 	Desired   *desired.View
 	Refs      *refs.Table
 	Spool     *store.Spool
+	Faults    *faults.Known
+	Fetcher   *transfer.Fetcher
 	Explainer *causes.Explainer
-	// Faults returns the settings that can't do what their author meant.
-	Faults func() []faults.Fault
-	// LinkRate returns the last measured rate of arriving content, in bytes per second.
-	LinkRate func() int64
 
-	Registry *local.Registry // nil at a witness
-	Checks   *local.Checks
-	Webhooks *keeper.Webhooks
-	// Notifications says how the registry's notifications were answered.
-	Notifications *publish.Webhooks
-	// PolledAt returns when a registry without notifications was last compared with the catalog, or zero.
-	PolledAt func() time.Time
-	// SearchMissing finds the repositories that a person must create.
-	SearchMissing func(context.Context)
-	// Existing returns the number of images that were in the registry before the agent.
-	Existing func() int64
-	// Unpublished returns the pushes that are not published yet.
-	Unpublished func() map[string]*treev1.PendingRef
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Publisher *publish.Publisher
+	Missing   *keeper.Missing
+	Existing  *history.Existing
+	Webhooks  *keeper.Webhooks
 
 	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
 	HookWait time.Duration

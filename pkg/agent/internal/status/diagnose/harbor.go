@@ -152,7 +152,7 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 // webhookArrives reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for
 // that one. If it can't push, untested says why: another check reports that, as it does a refused webhook.
 func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested string) {
-	began, hooks := time.Now(), d.Notifications
+	began, hooks := time.Now(), &d.Publisher.Webhooks
 	if hooks.AcceptedSince(began.Add(-hookRecent)) {
 		return true, ""
 	}

@@ -46,7 +46,7 @@ func (d *Doctor) checkConfig() []Check {
 
 // withFaults adds a failed check for each fault, and removes the successful checks of the same name.
 func (d *Doctor) withFaults(checks []Check) []Check {
-	for _, f := range d.Faults() {
+	for _, f := range d.Faults.All() {
 		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == f.Of && c.State == CheckOK })
 		checks = append(checks, Fail(f.Of, f.Text, f.Fix))
 	}

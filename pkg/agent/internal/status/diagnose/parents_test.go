@@ -95,7 +95,7 @@ func TestDoctor_Handshakes(t *testing.T) {
 	ours := authority("example.com")
 	other := authority("example.com")
 	const group, site = "hq/gd/fs", "fs-a"
-	mine := peers.NewPeers(nil, agenttest.Identity(t, ours, group, site), group, nil)
+	mine := peers.NewPeers(nil, agenttest.Identity(t, ours, group, site), group, nil, nil)
 	defer mine.Close()
 	ended := agenttest.EndingIdentity(t, ours, "hq/gd", "gd-a")
 	for _, c := range []struct {

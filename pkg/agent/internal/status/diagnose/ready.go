@@ -27,7 +27,7 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	if d.Registry == nil {
 		return r // a witness receives nothing
 	}
-	r.Rate = d.LinkRate()
+	r.Rate = d.Fetcher.LinkRate()
 	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
 	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
 	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}

@@ -144,7 +144,7 @@ func (d *Doctor) listRepositories(ctx context.Context) Check {
 			return ok(name, "the registry refuses it; only headquarters needs it")
 		case d.Config.Registry.Repositories == "":
 			return Fail(name, d.Explainer.Summarize(err), fix).with(err) // the registry accepted the credentials before
-		case !d.PolledAt().IsZero():
+		case !d.Publisher.PolledAt().IsZero():
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")
@@ -174,7 +174,7 @@ func (d *Doctor) deleteTag(ctx context.Context, tag, grant string) Check {
 // pushMissing is the check of a push that failed because a person must create something first.
 func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check {
 	d.Explainer.NoteMissing(registry.ScratchRepository, err)
-	d.SearchMissing(ctx)
+	d.Missing.Search(ctx)
 	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).with(err)
 }
 
@@ -187,7 +187,7 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 	if len(d.Explainer.Missing.All()) == 0 {
 		return nil
 	}
-	d.SearchMissing(ctx)
+	d.Missing.Search(ctx)
 	if len(d.Explainer.Missing.All()) == 0 || d.Explainer.Missing.Has(registry.ScratchRepository) {
 		return nil
 	}
@@ -206,14 +206,14 @@ func (d *Doctor) CheckNotifications(ctx context.Context) []Check {
 // has a webhook: the first notification comes with the next push.
 func (d *Doctor) CheckWebhooks(set bool) Check {
 	const name = "webhooks"
-	if r := d.Notifications.Refusal(); r.Count > 0 {
+	if r := d.Publisher.Webhooks.Refusal(); r.Count > 0 {
 		return refusedWebhooks(name, r.Since,
 			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
-	if at := d.PolledAt(); !at.IsZero() {
+	if at := d.Publisher.PolledAt(); !at.IsZero() {
 		what, how := "the registry sends none, so a push is found by the next sweep", ". Let the registry send them to /hooks/distribution"
 		switch {
-		case set && d.Notifications.AcceptedSince(time.Time{}):
+		case set && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
 			what, how = "none has arrived for the last push that a sweep found", ""
 		case set:
 			what, how = "none has arrived yet; the first one comes with the next push", ""
@@ -253,7 +253,7 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 // decides about them.
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
-	if n := d.Existing(); n > 0 {
+	if n := d.Existing.Images.Load(); n > 0 {
 		return ok(name, view.ExistingText(uint64(n)))
 	}
 	if !d.listed() {
@@ -265,9 +265,9 @@ func (d *Doctor) CheckExisting() Check {
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.
 func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
-	pending := d.Unpublished()
+	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
-		if at := d.PolledAt(); !at.IsZero() {
+		if at := d.Publisher.PolledAt(); !at.IsZero() {
 			return ok(name, "all that the registry had at "+overview.FormatTime(wording.Timestamp(at))+" are published; newer ones are not known")
 		}
 		if !d.listed() {

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -37,28 +38,18 @@ import (
 // group that is asked to the site, and the site itself at the end. Judge makes a sentence of them.
 type Why struct {
 	Config    *config.Config
-	Node      Group
+	Node      *member.Member
 	Overview  *overview.Overview
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks
 	Desired   *desired.View
 	Refs      *refs.Table
+	Content   *source.Local
+	Fetcher   *transfer.Fetcher
 	Explainer *causes.Explainer
 
-	ReadManifest func(ctx context.Context, repo, digest string) (store.Manifest, error)
-	// Fetches returns the blobs that this site is fetching.
-	Fetches func() []transfer.Progress
 	// Compare queues a ref whose tag was found to differ.
 	Compare func(catalog.Ref)
-}
-
-// Group is what Why reads of this site's group. *member.Member implements it.
-type Group interface {
-	Catalog() *catalog.Snapshot
-	Roster() tree.Roster
-	Health(...catalog.Ref) tree.HealthView
-	Withheld() string
-	OtherHistory(*treev1.GroupHealth) bool
 }
 
 const (
@@ -113,7 +104,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	raw, _ := w.Desired.Record(ref)
 	switch v := w.setOwn(h, ref, raw); {
 	case v.Pending != nil:
-		for _, f := range source.Transfers(w.Fetches()) {
+		for _, f := range source.Transfers(w.Fetcher.Active()) {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				h.Blob = source.BlobProgress(f)
 			}
@@ -179,7 +170,7 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 	}
 	if shown != "" && shown == v.Want {
 		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
-			return w.ReadManifest(ctx, ref.Repository, shown)
+			return w.Content.ReadManifest(ctx, ref.Repository, shown)
 		})
 	}
 }

@@ -12,38 +12,32 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Existing knows the images that were in the registry before the agent. *history.History implements it.
-type Existing interface {
-	HasExisting(repository string) bool
-	DescribeExisting(catalog.Ref) string
-}
-
 // Deps is what an Overview needs.
 type Deps struct {
-	Config   *config.Config
-	Identity *identity.Source // nil without TLS
-	Node     *member.Member
-	Router   *route.Router
-	Desired  *desired.View
-	Refs     *refs.Table
-	Registry *local.Registry // nil at a witness
-	History  Existing
-	// Manifest returns a manifest from the cache.
-	Manifest func(digest string) (store.Manifest, error)
-	// Explain says what an error of this site means for a ref.
-	Explain func(catalog.Ref, error) *treev1.Trouble
+	Config    *config.Config
+	Identity  *identity.Source // nil without TLS
+	Node      *member.Member
+	Router    *route.Router
+	Desired   *desired.View
+	Refs      *refs.Table
+	Registry  *local.Registry // nil at a witness
+	Store     naming.Store
+	Explainer *causes.Explainer
+	History   *history.History
 	// Compare queues a ref whose tag was found to differ.
 	Compare func(catalog.Ref)
 }

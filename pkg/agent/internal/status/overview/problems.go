@@ -132,5 +132,5 @@ func (o *Overview) noPlatformAt(h *treev1.SiteHealth, digest string) *treev1.Tro
 	if err != nil || digest == "" {
 		return nil
 	}
-	return NoPlatform(h.GetSite(), wants, func() (store.Manifest, error) { return o.Manifest(digest) })
+	return NoPlatform(h.GetSite(), wants, func() (store.Manifest, error) { return o.Store.Manifest(digest) })
 }

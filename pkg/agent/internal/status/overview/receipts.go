@@ -153,7 +153,7 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 		return // nothing is confirmed, and the report names the refusal
 	}
 	if r.Asked, r.Shown = true, shown; refusal != nil {
-		t := o.Explain(ref, refusal)
+		t := o.Explainer.Explain(ref, refusal)
 		r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend() // older agents read only what is shown
 	}
 	if r.Shown != r.Digest && pending == nil {

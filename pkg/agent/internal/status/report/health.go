@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -22,12 +21,17 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
@@ -49,32 +53,6 @@ const (
 	diskInterval = 10 * time.Second
 )
 
-// Node is this site's member of its group. *member.Member implements it.
-type Node interface {
-	Catalog() *catalog.Snapshot
-	ExpectsMore(received *catalogv1.Scope) bool
-	Roster() tree.Roster
-	Replayed() bool
-	Removed() bool
-	RemovedReason() string
-	Estranged() string
-	DiskTrouble() error
-	ReportLedger(*treev1.SiteHealth, *tree.Ledger)
-}
-
-// Fetcher knows what this site is fetching. *transfer.Fetcher implements it.
-type Fetcher interface {
-	Active() []transfer.Progress
-	Rate() int64
-}
-
-// Publisher is what a report asks of *publish.Publisher.
-type Publisher interface {
-	PolledAt() time.Time
-	HeldDeletions() int
-	ReportWebhooks(*treev1.SiteHealth)
-}
-
 // Health reports the state of this site to its group.
 type Health struct {
 	Version     string    // of the software
@@ -83,26 +61,20 @@ type Health struct {
 	Config      *config.Config
 	Env         *env.Env
 	Identity    *identity.Source // nil without TLS
-	Node        Node
-	Fetcher     Fetcher
-	Publisher   Publisher
+	Node        *member.Member
+	Fetcher     *transfer.Fetcher
+	Publisher   *publish.Publisher
 	Desired     *desired.View
 	Refs        *refs.Table
 	Checks      *local.Checks
 	Existing    *history.Existing
+	Sweeper     *sweep.Sweeper
+	Faults      *faults.Known
+	Purger      *purge.Purger
+	Throttle    *budgets.Throttle
+	Issuer      *issuer.Service
 	Explainer   *causes.Explainer
 	Changed     wait.Notifier // set when the site has something new to report
-
-	// Comparing reports whether the registry may lack images that are not pending yet.
-	Comparing func() bool
-	// Faults returns the settings that can't do what their author meant.
-	Faults func() []faults.Fault
-	// Purges returns how far this site is with each purge.
-	Purges func() *treev1.PurgeReport
-	// Sending reports whether this site takes a share of the budget for the group's children.
-	Sending func() bool
-	// RenewalProblem returns why this site's certificate is not renewed, or "".
-	RenewalProblem func() string
 
 	started atomic.Bool
 
@@ -135,7 +107,7 @@ func (r *Health) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, received, deferred := r.starting(), r.Comparing(), r.Refs.Covers(), r.Refs.Deferred()
+		starting, comparing, received, deferred := r.starting(), r.Sweeper.Comparing(), r.Refs.Covers(), r.Refs.Deferred()
 		pending, revision := r.changes()
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
@@ -244,10 +216,10 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	if state.Err != nil {
 		h.RegistryFailingSince = wording.Timestamp(state.Since)
 	}
-	h.Purges, h.Sending = r.Purges(), r.Sending()
+	h.Purges, h.Sending = r.Purger.Report(), r.Throttle.Sending()
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
-	for _, f := range r.Faults() {
+	for _, f := range r.Faults.All() {
 		h.Faults = append(h.Faults, f.Text)
 	}
 	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
@@ -269,7 +241,7 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
 	if r.Identity != nil {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
-		h.CertificateRenews = r.Config.TLS.Renew && r.RenewalProblem() == ""
+		h.CertificateRenews = r.Config.TLS.Renew && r.Issuer.Problem() == ""
 	}
 }
 

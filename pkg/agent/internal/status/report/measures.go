@@ -10,31 +10,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/tracing"
 )
-
-// Group is what the metrics read of this site's group. *member.Member implements it.
-type Group interface {
-	Catalog() *catalog.Snapshot
-	Roster() tree.Roster
-	Health(...catalog.Ref) tree.HealthView
-	Replayed() bool
-	IsRoot() bool
-	Term() uint64
-}
 
 // Measures collects the metrics that are computed when they are read.
 type Measures struct {
@@ -42,19 +32,16 @@ type Measures struct {
 	Config   *config.Config
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
-	Node     Group
+	Node     *member.Member
 	Refs     *refs.Table
 	Checks   *local.Checks
+	Existing *history.Existing
+	Tracer   *tracing.Tracer // may be nil
+	Overview *overview.Overview
 	Spool    *store.Spool
 
 	// Certificates returns those of the other listeners, by their label. A function or its result may be nil.
 	Certificates map[string]func() *tls.Certificate
-	// Existing returns the number of images that were in the registry before the agent.
-	Existing func() int64
-	// Spans returns how many spans have ended, and how many of them were sent.
-	Spans func() (ended, sent uint64)
-	// Lag returns how long a site has lacked the oldest change that it lacks.
-	Lag func(*treev1.SiteHealth) time.Duration
 }
 
 // Register registers these metrics, the counts of the other parts, and the metrics of the process.
@@ -209,7 +196,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	for cause, n := range byCause {
 		gauge(ch, descUnpublished, float64(n), cause)
 	}
-	ended, sent := m.Spans()
+	ended, sent := m.Tracer.Counts()
 	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
 	gauge(ch, descTerm, float64(m.Node.Term()))
@@ -217,7 +204,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
-		gauge(ch, descExisting, float64(m.Existing()))
+		gauge(ch, descExisting, float64(m.Existing.Images.Load()))
 		gauge(ch, descDeletions, float64(snap.CountDeletions((*catalogv1.Deletion).GetHeld)))
 	}
 }
@@ -240,7 +227,7 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 			lag = head - h.GetRevision()
 		}
 		gauge(ch, descSiteLag, float64(lag), group, site)
-		gauge(ch, descSiteLagTime, m.Lag(h).Seconds(), group, site)
+		gauge(ch, descSiteLagTime, m.Overview.Overdue(h).Seconds(), group, site)
 		gauge(ch, descSiteLeft, float64(h.GetBytesLeft()), group, site)
 		gauge(ch, descSitePending, float64(overview.OpenRefs(h)+h.GetPendingAccepted()), group, site)
 		gauge(ch, descSiteAccepted, float64(h.GetAcceptedMissing()), group, site, "missing")
