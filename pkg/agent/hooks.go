@@ -19,12 +19,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// maxHook bounds the body of a webhook, in bytes.
-const maxHook = 4 << 20
+// maxWebhookBody bounds the body of a webhook, in bytes.
+const maxWebhookBody = 4 << 20
 
-// hook accepts notifications of a registry. The agent asks the registry for what has changed: the notification only
-// says where to look, and its time orders pushes of one tag at several registries, unless it is in the future.
-func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerFunc {
+// webhookHandler accepts the notifications of a registry. A notification only says where to look: the agent asks the
+// registry what has changed. Its time orders the pushes of one tag at several registries, unless it is in the future.
+func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if a.webhookSecret != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")),
 			[]byte(a.webhookSecret)) != 1 {
@@ -36,7 +36,7 @@ func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerF
 			http.Error(w, "the header Authorization does not carry the webhook secret", http.StatusUnauthorized)
 			return
 		}
-		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxHook))
+		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxWebhookBody))
 		if tooLarge := new(http.MaxBytesError); errors.As(err, &tooLarge) {
 			a.publisher.WebhookRefused(telemetry.RefusedSize, fmt.Sprintf("the body has more than %d bytes",
 				tooLarge.Limit), r.RemoteAddr)
@@ -49,11 +49,11 @@ func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerF
 			http.Error(w, "reading the body: "+err.Error(), http.StatusBadRequest)
 			return
 		}
-		if err := a.hooked(r.Context(), parse, body); err != nil {
+		if err := a.handleWebhook(r.Context(), parse, body); err != nil {
 			a.publisher.WebhookRefused(telemetry.RefusedInvalid, "it can't be read: "+wording.Error(err), r.RemoteAddr)
 			status := http.StatusBadRequest
 			if errors.Is(err, registry.ErrEvent) {
-				status = http.StatusAccepted // else the distribution registry sends it again, and no later event before it
+				status = http.StatusAccepted // otherwise distribution repeats it, which blocks all later events
 			}
 			http.Error(w, err.Error(), status)
 			return
@@ -63,21 +63,21 @@ func (a *Agent) hook(parse func([]byte) ([]registry.Event, error)) http.HandlerF
 	}
 }
 
-// hooked processes one notification. If some of its events are invalid, it processes the others, and returns an error.
-func (a *Agent) hooked(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
+// handleWebhook processes one notification. It skips invalid events, and then returns an error.
+func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
 	events, err := parse(body)
 	known := false
 	for _, ev := range events {
 		if ev.Repository, known = a.Names.CatalogName(ev.Repository); !known {
 			continue
 		}
-		a.notice(ctx, ev)
+		a.handleEvent(ctx, ev)
 	}
 	return err
 }
 
-// notice queues what an event names.
-func (a *Agent) notice(ctx context.Context, ev registry.Event) {
+// handleEvent queues the tag or the digest that an event names.
+func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	if a.Registry == nil || registry.IsHoldTag(ev.Tag) || desired.OwnRepository(ev.Repository) ||
 		registry.IsPlaceholder(ev.Repository, ev.Tag, ev.Digest) || ev.UserAgent == userAgent(a.Version) ||
 		a.Registry.InProxyCache(ev.Repository) {
@@ -113,6 +113,6 @@ func (a *Agent) notice(ctx context.Context, ev registry.Event) {
 		a.Queue.Add(k)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
 		k.Digest = ev.Digest
-		a.Queue.Later(k, keeper.DeletionTime) // its tags may be going too
+		a.Queue.Later(k, keeper.DeletionTime) // its tags may be deleted next
 	}
 }

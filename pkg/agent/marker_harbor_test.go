@@ -31,7 +31,7 @@ func (s *sweptHarbor) markerWrites() (rows, blobs []string) {
 // pushReported pushes an image with a webhook, and waits until the marker covers it.
 func (s *sweptHarbor) pushReported(t *testing.T, tag string, n int) string {
 	digest := putImage(s.Harbor, "team0/app0", tag, n)
-	s.agent.notice(t.Context(), registry.Event{
+	s.agent.handleEvent(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "team0/app0", Tag: tag, Digest: digest, Time: time.Now(),
 	})
 	time.Sleep(13 * time.Second)

@@ -51,7 +51,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	must(t, err)
 	must(t, hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site)))
 	must(t, remote.Write(ref, img, via(t)))
-	hq.notice(t.Context(), registry.Event{
+	hq.handleEvent(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),
 	})
 	eventually(t, "the loss is noticed", func() error {
@@ -80,7 +80,7 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	const ref = "app/web:1"
 	push := func(c *counting, text string) string {
 		digest := c.put(t, "app/web", "1", note(text))
-		m.notice(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/web", Tag: "1",
+		m.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/web", Tag: "1",
 			Digest: digest, Time: time.Now()})
 		return digest
 	}
@@ -138,7 +138,7 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 			push := func(c *counting, id, text string, reported bool) string {
 				digest := c.put(t, at(id).Repository, at(id).Tag, note(text))
 				if reported {
-					m.notice(t.Context(), registry.Event{
+					m.handleEvent(t.Context(), registry.Event{
 						Action: registry.ActionPush, Repository: at(id).Repository, Tag: at(id).Tag, Digest: digest, Time: time.Now(),
 					})
 				}

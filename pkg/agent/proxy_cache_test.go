@@ -34,7 +34,7 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	hq, gd := sites["hq"], sites["hq/gd"]
 
 	pushed := func(repo string, img registrytest.Image) {
-		hq.notice(t.Context(), registry.Event{Action: registry.ActionPush, Repository: repo, Tag: "1",
+		hq.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: repo, Tag: "1",
 			Digest: img.Manifest.Digest, Time: time.Now()})
 	}
 	pushed("upstream/app", registrytest.NewImage(1))

@@ -104,8 +104,8 @@ func (a *Agent) routes() map[string]http.Handler {
 		}),
 		"GET /readyz":              http.HandlerFunc(a.ready),
 		"GET /metrics":             promhttp.HandlerFor(a.Metrics, promhttp.HandlerOpts{}),
-		"POST /hooks/harbor":       a.hook(registry.ParseHarbor),
-		"POST /hooks/distribution": a.hook(registry.ParseDistribution),
+		"POST /hooks/harbor":       a.webhookHandler(registry.ParseHarbor),
+		"POST /hooks/distribution": a.webhookHandler(registry.ParseDistribution),
 		"GET /":                    a.page,
 	}
 	if a.readers != nil {

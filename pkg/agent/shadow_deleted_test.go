@@ -68,7 +68,7 @@ func TestNewestPushIsGone(t *testing.T) {
 				l.state("app/oops:leak", "accepted", "would deliver "+digest)
 			}
 			if tt.notifiedLate {
-				m.notice(t.Context(), registry.Event{Action: registry.ActionDelete, Repository: "app/oops", Digest: digest})
+				m.handleEvent(t.Context(), registry.Event{Action: registry.ActionDelete, Repository: "app/oops", Digest: digest})
 			}
 			eventually(t, "the deletion is listed or not", func() error {
 				rec, _ := m.desired.Record(at("app/oops:leak"))

@@ -150,7 +150,9 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) error {
 		KeepPrevious: func() time.Duration { return a.desired.Catalog().HoldTime() },
 		WhyMissing:   func(name, tag string) string { return a.overview.WhyMissing(a.Names, name, tag) },
 		Collected:    func(c registry.Collection, err error) { count(a.Events, c, err) },
-		Notify:       func(ctx context.Context, body []byte) error { return a.hooked(ctx, registry.ParseDistribution, body) },
+		Notify: func(ctx context.Context, body []byte) error {
+			return a.handleWebhook(ctx, registry.ParseDistribution, body)
+		},
 	})
 	return err
 }

@@ -41,7 +41,7 @@ func TestWebhooksRefused(t *testing.T) {
 				r.Header.Set("Authorization", secret)
 			}
 			w := httptest.NewRecorder()
-			a.hook(registry.ParseDistribution)(w, r)
+			a.webhookHandler(registry.ParseDistribution)(w, r)
 			if w.Code != want {
 				t.Errorf("%q, %q: %d, want %d", secret, body, w.Code, want)
 			}

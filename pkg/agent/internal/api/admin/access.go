@@ -35,7 +35,7 @@ type AccessHandlers struct {
 }
 
 // Access implements adminv1.AdminServiceServer. Each group has its own copy of the table, so no call is
-// forwarded. Who may not view the whole table sees what it says about themselves.
+// forwarded. A caller who may not view the whole table sees only their own entries.
 func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1.AccessResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -50,9 +50,11 @@ func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (
 }
 
 // SetAccess implements adminv1.AdminServiceServer.
-func (s *AccessHandlers) SetAccess(ctx context.Context, req *adminv1.SetAccessRequest) (*adminv1.SetAccessResponse, error) {
-	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
-		s.setAccess)
+func (s *AccessHandlers) SetAccess(
+	ctx context.Context, req *adminv1.SetAccessRequest,
+) (*adminv1.SetAccessResponse, error) {
+	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.SetAccess, s.setAccess)
 }
 
 func (s *AccessHandlers) setAccess(

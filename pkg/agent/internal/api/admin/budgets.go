@@ -18,7 +18,9 @@ func (s *LinkHandlers) Budgets(context.Context, *adminv1.BudgetsRequest) (*admin
 }
 
 // SetBudgets implements adminv1.AdminServiceServer.
-func (s *LinkHandlers) SetBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
+func (s *LinkHandlers) SetBudgets(
+	ctx context.Context, req *adminv1.SetBudgetsRequest,
+) (*adminv1.SetBudgetsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
 		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
 			resp, err := s.Commands.Set(ctx, req, actor)

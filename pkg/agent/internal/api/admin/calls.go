@@ -24,7 +24,9 @@ import (
 const callsTimeout = 8 * time.Second
 
 // Calls implements adminv1.AdminServiceServer. Each member has the calls that came to it.
-func (s *AccessHandlers) Calls(req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse]) error {
+func (s *AccessHandlers) Calls(
+	req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse],
+) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err

@@ -30,7 +30,9 @@ import (
 const maxResolved = 10
 
 // Conflicts implements adminv1.AdminServiceServer.
-func (s *RecordHandlers) Conflicts(ctx context.Context, req *adminv1.ConflictsRequest) (*adminv1.ConflictsResponse, error) {
+func (s *RecordHandlers) Conflicts(
+	ctx context.Context, req *adminv1.ConflictsRequest,
+) (*adminv1.ConflictsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
 			resp := &adminv1.ConflictsResponse{}
@@ -95,15 +97,15 @@ func (s *RecordHandlers) resolveConflict(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
 	snap := s.Node.Catalog()
-	raw, err := s.Overview.Named(ref)
+	record, err := s.Overview.Named(ref)
 	if err != nil {
 		return nil, err
 	}
-	rec, losers := s.Desired.Project(raw), slices.Collect(snap.Conflicts(ref))
+	desired, losers := s.Desired.Project(record), slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
-	p := &catalogv1.Publish{Expect: raw.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+	p := &catalogv1.Publish{Expect: record.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
 		PushedAt: timestamppb.New(time.Now())}
 	for _, c := range losers {
 		if d := c.GetTarget().GetDigest(); !slices.Contains(p.Settles, d) && len(p.Settles) < maxResolved {
@@ -113,8 +115,8 @@ func (s *RecordHandlers) resolveConflict(
 	keep := req.GetKeep()
 	lost := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
-	case catalog.TagDigest(rec) == keep:
-		p.Target = rec.GetTarget()
+	case catalog.TagDigest(desired) == keep:
+		p.Target = desired.GetTarget()
 	case lost >= 0 && losers[lost].GetSite() != s.Config.Site:
 		return s.resolveAt(ctx, losers[lost].GetSite(), actor, req)
 	case lost >= 0:
@@ -127,12 +129,12 @@ func (s *RecordHandlers) resolveConflict(
 		}
 	default:
 		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
-			keep, ref, choices(rec, losers, ""))
+			keep, ref, choices(desired, losers, ""))
 	}
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, rec.GetTraceparent(), actor,
+	got, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, desired.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, p, actor)
 		})
@@ -141,7 +143,7 @@ func (s *RecordHandlers) resolveConflict(
 		return nil, causes.ErrChanged
 	case err != nil:
 		return nil, s.Explainer.CallerError(ctx, ref, err)
-	case got.GetRevision() == raw.GetRevision():
+	case got.GetRevision() == record.GetRevision():
 		return nil, causes.ErrChanged // another call has resolved it
 	}
 	resolved := 0

@@ -19,11 +19,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// changesAtOnce bounds the changes in one proposal.
-const changesAtOnce = 200
+// changeBatch bounds the changes in one proposal.
+const changeBatch = 200
 
 // Deletions implements adminv1.AdminServiceServer.
-func (s *CatalogHandlers) Deletions(ctx context.Context, req *adminv1.DeletionsRequest) (*adminv1.DeletionsResponse, error) {
+func (s *CatalogHandlers) Deletions(
+	ctx context.Context, req *adminv1.DeletionsRequest,
+) (*adminv1.DeletionsResponse, error) {
 	if req.GetGroup() != "" || !s.Config.Headquarters() {
 		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
 			s.subscriptionDeletions)
@@ -32,7 +34,9 @@ func (s *CatalogHandlers) Deletions(ctx context.Context, req *adminv1.DeletionsR
 		s.deletions)
 }
 
-func (s *CatalogHandlers) deletions(_ context.Context, req *adminv1.DeletionsRequest, _ string) (*adminv1.DeletionsResponse, error) {
+func (s *CatalogHandlers) deletions(
+	_ context.Context, req *adminv1.DeletionsRequest, _ string,
+) (*adminv1.DeletionsResponse, error) {
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
@@ -91,11 +95,11 @@ func (s *CatalogHandlers) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
 	if req.GetGroup() != "" || !s.Config.Headquarters() {
-		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
-			s.allowSubscription)
+		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req,
+			adminv1.AdminServiceClient.AllowDeletions, s.allowSubscription)
 	}
-	return atHeadquarters(ctx, s.Base, "allow deletions", route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
-		s.allowDeletions)
+	return atHeadquarters(ctx, s.Base, "allow deletions", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.AllowDeletions, s.allowDeletions)
 }
 
 // allowDeletions deletes in the name of the user. So these deletions do not count towards the limit for what disappears
@@ -155,7 +159,7 @@ func (s *CatalogHandlers) proposeAll(
 	ctx context.Context, actor string, refs []catalog.Ref, change func(catalog.Ref) *catalogv1.Change,
 ) (done, changed uint32, err error) {
 	for len(refs) > 0 {
-		part := refs[:min(changesAtOnce, len(refs))]
+		part := refs[:min(changeBatch, len(refs))]
 		refs = refs[len(part):]
 		var changes []*catalogv1.Change
 		for _, ref := range part {

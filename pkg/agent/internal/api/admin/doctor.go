@@ -28,7 +28,9 @@ type SiteHandlers struct {
 }
 
 // Doctor implements adminv1.AdminServiceServer. It needs no root, since it is needed most while there is none.
-func (s *SiteHandlers) Doctor(req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
+func (s *SiteHandlers) Doctor(
+	req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse],
+) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {

@@ -103,7 +103,8 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 		case group == s.Config.Group:
 			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
 				send func(*adminv1.EventsResponse) error) error {
-				return relayEvents(ctx, s.Router.Site(ctx, site), &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
+				return relayEvents(ctx, s.Router.Site(ctx, site),
+					&adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
 					relevant, send)
 			}})
 		default:
@@ -214,7 +215,7 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 					delete(followed, key)
 				}
 			}
-			if !wait.Sleep(ctx, askAgain) {
+			if !wait.Sleep(ctx, retryInterval) {
 				return ctx.Err()
 			}
 			if !q.isRoot() {
@@ -250,7 +251,7 @@ func (q *eventQuery) followSource(
 				return err
 			}
 		}
-		if !wait.Sleep(ctx, askAgain) {
+		if !wait.Sleep(ctx, retryInterval) {
 			return ctx.Err()
 		}
 	}

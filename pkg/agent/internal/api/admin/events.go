@@ -28,16 +28,18 @@ type EventHandlers struct {
 const (
 	// eventsTimeout bounds the question for the events of others; each tier has a little less time than the one above.
 	eventsTimeout = 8 * time.Second
-	// askAgain is the wait before a source that was lost is asked again.
-	askAgain = 2 * time.Second
-	// repeatAfter is for how long it is not reported again that a source can't be asked. A source that is followed is
+	// retryInterval is the wait before a source that was lost is asked again.
+	retryInterval = 2 * time.Second
+	// repeatAfter is the minimum time between two reports of an unreachable source. A source that is followed is
 	// asked twice: for its past events, and for new ones.
 	repeatAfter = 2 * eventsTimeout
 )
 
 // Events implements adminv1.AdminServiceServer. Without a subject it returns the events of this agent. With one, the
 // root asks all agents that have events about it.
-func (s *EventHandlers) Events(req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
+func (s *EventHandlers) Events(
+	req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse],
+) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {

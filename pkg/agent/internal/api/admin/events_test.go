@@ -206,7 +206,7 @@ func TestAsking_AnotherWay(t *testing.T) {
 			})
 		}()
 		pass := func() {
-			time.Sleep(3 * askAgain)
+			time.Sleep(3 * retryInterval)
 			synctest.Wait()
 		}
 		pass()

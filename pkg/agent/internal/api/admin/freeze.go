@@ -17,7 +17,9 @@ import (
 
 // SetFreeze implements adminv1.AdminServiceServer. A group always changes its freeze itself, so it knows who did that.
 // The groups above pass requests on to it.
-func (s *GroupHandlers) SetFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) (*adminv1.SetFreezeResponse, error) {
+func (s *GroupHandlers) SetFreeze(
+	ctx context.Context, req *adminv1.SetFreezeRequest,
+) (*adminv1.SetFreezeResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err

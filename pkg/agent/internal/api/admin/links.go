@@ -55,7 +55,9 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 }
 
 // gatherLinks asks the agents within the group top. It also asks witnesses, since a root's reports cross the link.
-func (s *LinkHandlers) gatherLinks(ctx context.Context, actor, top string, req *adminv1.LinksRequest) *adminv1.LinksResponse {
+func (s *LinkHandlers) gatherLinks(
+	ctx context.Context, actor, top string, req *adminv1.LinksRequest,
+) *adminv1.LinksResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 	answers, absent := route.Each(ctx, s.Router, actor,

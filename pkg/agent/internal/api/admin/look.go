@@ -25,13 +25,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// lookAgain is the wait before a registry is asked again that is about to show a push.
-const lookAgain = 50 * time.Millisecond
+// lookInterval is the time between two requests to a registry that is about to show a push.
+const lookInterval = 50 * time.Millisecond
 
 // newer are the verdicts on a registry that shows something which the catalog doesn't have.
 var newer = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
-// Look answers what a publish of a ref would enter. It changes nothing.
+// Look returns what a publish of a ref would add to the catalog. It changes nothing.
 func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)
 	if err != nil {
@@ -59,7 +59,7 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 		k := queue.KeyOf(ref)
 		// The notification of a push orders it against another; it may be on its way.
 		early := v.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
-		if (early || s.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookAgain) {
+		if (early || s.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -128,11 +128,11 @@ func (s *PublishHandlers) LookAt(
 	if site == s.Config.Site {
 		return s.Look(ctx, ref.String())
 	}
-	return firstOf(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
+	return firstAnswer(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
-// firstOf returns the first answer to a publish.
-func firstOf(ctx context.Context, client adminv1.AdminServiceClient, actor string, req *adminv1.PublishRequest) (
+// firstAnswer returns the first answer to a publish.
+func firstAnswer(ctx context.Context, client adminv1.AdminServiceClient, actor string, req *adminv1.PublishRequest) (
 	*adminv1.PublishResponse, error,
 ) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -158,6 +158,6 @@ func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalo
 		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err
 	}
-	_, err := firstOf(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
+	_, err := firstAnswer(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
 	return err
 }

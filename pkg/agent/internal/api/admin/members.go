@@ -31,7 +31,9 @@ type GroupHandlers struct {
 }
 
 // AddMember implements adminv1.AdminServiceServer.
-func (s *GroupHandlers) AddMember(ctx context.Context, req *adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error) {
+func (s *GroupHandlers) AddMember(
+	ctx context.Context, req *adminv1.AddMemberRequest,
+) (*adminv1.AddMemberResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
@@ -45,7 +47,7 @@ func (s *GroupHandlers) AddMember(ctx context.Context, req *adminv1.AddMemberReq
 				return s.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
 			}
 			if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
-				return s.added(info), nil
+				return s.addMemberResponse(info), nil
 			}
 			m, err := s.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
 			if err != nil {
@@ -56,13 +58,13 @@ func (s *GroupHandlers) AddMember(ctx context.Context, req *adminv1.AddMemberReq
 					m.GetRaftAddress(), s.Config.Group, actor))
 			}
 			if info := s.memberInfo(m.GetSite()); info != nil {
-				return s.added(info), nil
+				return s.addMemberResponse(info), nil
 			}
-			return s.added(expectedMember(m)), nil
+			return s.addMemberResponse(expectedMember(m)), nil
 		})
 }
 
-// memberInfo describes a member by its name; nil: it is none, or was removed.
+// memberInfo describes a member by its name. It returns nil if the site is no member, or was removed.
 func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 	all := s.members()
 	i := slices.IndexFunc(all, func(m *adminv1.MemberInfo) bool { return m.GetSite() == site })
@@ -72,8 +74,8 @@ func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 	return all[i]
 }
 
-// added returns what a new member has to know.
-func (s *GroupHandlers) added(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
+// addMemberResponse returns what a new member has to know.
+func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
 	return &adminv1.AddMemberResponse{Member: info, Members: s.members(), Settings: s.Node.Catalog().Settings()}
 }
 

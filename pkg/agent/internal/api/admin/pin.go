@@ -38,7 +38,9 @@ func (s *PublishHandlers) pin(
 
 // pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
 // this agent knows the caller's roles.
-func (s *PublishHandlers) pinIDs(ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error) error {
+func (s *PublishHandlers) pinIDs(
+	ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
+) error {
 	var groups []*adminv1.TreeGroup
 	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
 		send: func(t *adminv1.TreeResponse) error { groups = t.GetGroups(); return nil }})

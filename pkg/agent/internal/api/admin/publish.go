@@ -188,7 +188,9 @@ func wantedDigest(req *adminv1.PublishRequest) string {
 
 // PublishHere publishes what this site's registry has, which must be the digest want unless that is empty. It returns
 // errNothingNew if that is published already.
-func (s *PublishHandlers) PublishHere(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
+func (s *PublishHandlers) PublishHere(
+	ctx context.Context, ref catalog.Ref, want, actor string,
+) (*catalogv1.Record, error) {
 	if s.Registry == nil {
 		return nil, errNothingNew
 	}
@@ -204,50 +206,52 @@ func (s *PublishHandlers) PublishHere(ctx context.Context, ref catalog.Ref, want
 
 // publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
 // published here, and this site would take its own change for a later push.
-func (s *PublishHandlers) publishOnce(ctx context.Context, ref catalog.Ref, want, actor string) (*catalogv1.Record, error) {
+func (s *PublishHandlers) publishOnce(
+	ctx context.Context, ref catalog.Ref, want, actor string,
+) (*catalogv1.Record, error) {
 	release, err := s.Queue.Reserve(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	observed := time.Now()
-	ours, err := s.Registry.Observe(ctx, ref)
+	observedAt := time.Now()
+	observed, err := s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrProxyCache) {
 		return nil, fmt.Errorf("%w: %w", errNothingNew, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if s.Publisher.Announced.Expects(queue.KeyOf(ref), ours) {
+	if s.Publisher.Announced.Expects(queue.KeyOf(ref), observed) {
 		return nil, causes.ErrChanged // the registry is about to show another push
 	}
 	_, rec := s.Desired.Record(ref)
-	if ours == "" {
+	if observed == "" {
 		return nil, errNothingNew
 	}
 	st, err := s.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
-	if done, err := s.Publisher.PublishOverwritten(ctx, ref, rec, st, ours); err != nil {
+	if done, err := s.Publisher.PublishOverwritten(ctx, ref, rec, st, observed); err != nil {
 		return nil, err
 	} else if done {
 		return nil, causes.ErrChanged // an earlier push was published first
 	}
-	if rec != nil && !rec.GetDeleted() && !catalog.Expired(rec) && rec.GetTarget().GetDigest() == ours {
-		if want != "" && want != ours {
+	if rec != nil && !rec.GetDeleted() && !catalog.Expired(rec) && rec.GetTarget().GetDigest() == observed {
+		if want != "" && want != observed {
 			return nil, errNothingNew // another site may have the push
 		}
 		return rec, nil
 	}
-	v := reconcile.Merge(s.History.MergeInput(ref, rec, st, ours))
+	v := reconcile.Merge(s.History.MergeInput(ref, rec, st, observed))
 	if v.Action == reconcile.Deliver || v.Action == reconcile.Conflict {
 		return nil, errNothingNew // the catalog is newer; another site may have a push
 	}
-	if want != "" && want != ours {
-		return nil, overview.OtherDigest(ref, want, ours)
+	if want != "" && want != observed {
+		return nil, overview.OtherDigest(ref, want, observed)
 	}
-	return s.Publisher.Publish(ctx, ref, ours, rec, actor, observed)
+	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
 }
 
 // publishElsewhere asks the other members, unless one of them has forwarded the call. here is why this site can't
@@ -279,13 +283,13 @@ func (s *PublishHandlers) publishElsewhere(
 			return err
 		}
 	}
-	if raw, rec := s.Desired.Record(ref); catalog.Expired(raw) {
+	if record, desired := s.Desired.Record(ref); catalog.Expired(record) {
 		return overview.Expired(ref)
-	} else if older != "" && catalog.TagDigest(rec) != want {
+	} else if older != "" && catalog.TagDigest(desired) != want {
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", older, ref)
-	} else if rec != nil && !rec.GetDeleted() {
-		return s.followPublish(ctx, req, ref, rec, stream) // it is published already
+	} else if desired != nil && !desired.GetDeleted() {
+		return s.followPublish(ctx, req, ref, desired, stream) // it is published already
 	}
 	return notFound
 }
@@ -315,7 +319,7 @@ func (s *PublishHandlers) followPublish(
 		from, err := root.Where(wctx, where)
 		return f.result(route.Relay(from, err, f.update))
 	}
-	return f.result(s.Router.Repeat(ctx, true, route.SitesAgain, func() error {
+	return f.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
 		now, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)

@@ -18,10 +18,13 @@ import (
 
 // Purge implements adminv1.AdminServiceServer.
 func (s *RecordHandlers) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
-	return atHeadquarters(ctx, s.Base, "unpublish --purge", route.ChangeCatalog, req, adminv1.AdminServiceClient.Purge, s.purge)
+	return atHeadquarters(ctx, s.Base, "unpublish --purge", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.Purge, s.purge)
 }
 
-func (s *RecordHandlers) purge(ctx context.Context, req *adminv1.PurgeRequest, actor string) (*adminv1.PurgeResponse, error) {
+func (s *RecordHandlers) purge(
+	ctx context.Context, req *adminv1.PurgeRequest, actor string,
+) (*adminv1.PurgeResponse, error) {
 	ref, err := overview.ParseRef(req.GetRef())
 	if err != nil {
 		return nil, err

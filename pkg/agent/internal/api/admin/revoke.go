@@ -21,7 +21,8 @@ import (
 
 // Revoke implements adminv1.AdminServiceServer.
 func (s *AccessHandlers) Revoke(ctx context.Context, req *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
-	return atHeadquarters(ctx, s.Base, "revoke certificates", route.ChangeCatalog, req, adminv1.AdminServiceClient.Revoke, s.revoke)
+	return atHeadquarters(ctx, s.Base, "revoke certificates", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.Revoke, s.revoke)
 }
 
 func (s *AccessHandlers) revoke(

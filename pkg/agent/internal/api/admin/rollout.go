@@ -69,23 +69,24 @@ func (s *RolloutHandlers) Rollouts(
 	if err := s.headquarters("ask for rollouts"); err != nil {
 		return err
 	}
-	return route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts, func() error {
-		return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
-			if req.GetId() == "" {
-				return rollout.List(s.Node.Catalog(), req, s.Logger, stream.Send)
-			}
-			r, err := s.Node.Catalog().FindRollout(req.GetId())
-			if err != nil {
-				return status.Error(codes.Internal, wording.Error(err))
-			}
-			if r == nil {
-				return noRollout(req.GetId())
-			}
-			return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
-				Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
-				WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
+	return route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
+		func() error {
+			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
+				if req.GetId() == "" {
+					return rollout.List(s.Node.Catalog(), req, s.Logger, stream.Send)
+				}
+				r, err := s.Node.Catalog().FindRollout(req.GetId())
+				if err != nil {
+					return status.Error(codes.Internal, wording.Error(err))
+				}
+				if r == nil {
+					return noRollout(req.GetId())
+				}
+				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
+					Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
+					WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
+			})
 		})
-	})
 }
 
 func noRollout(id string) error {
@@ -102,8 +103,8 @@ var steerVerbs = []string{
 func (s *RolloutHandlers) SteerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest,
 ) (*adminv1.SteerRolloutResponse, error) {
-	return atHeadquarters(ctx, s.Base, "steer rollouts", route.ChangeCatalog, req, adminv1.AdminServiceClient.SteerRollout,
-		s.steerRollout)
+	return atHeadquarters(ctx, s.Base, "steer rollouts", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.SteerRollout, s.steerRollout)
 }
 
 // steerRollout changes nothing, and is no error, if the rollout is already as the request wants it.
@@ -178,8 +179,8 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	return nil, status.Errorf(codes.FailedPrecondition, "rollout %s has ended: it is %s", r.GetId(), r.GetPhase())
 }
 
-// mayPassFreezes returns an error unless the caller could thaw each group whose freeze keeps a group of a rollout as it
-// is, now or later: that group, and those above it.
+// mayPassFreezes returns an error unless the caller could thaw every group of a rollout, and the groups above them.
+// A freeze of any of these could stop the rollback.
 func (s *RolloutHandlers) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
 	if s.Node.Catalog().Level() < catalog.ExceptionLevel {
 		return promotion.Older("take back groups that are frozen")

@@ -67,14 +67,14 @@ func (s *CatalogHandlers) subscriptionDeletions(
 	}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
-	for raw := range s.Desired.WouldRemove(snap, last) {
+	for record := range s.Desired.WouldRemove(snap, last) {
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit {
 			resp.Next = last.String()
 			break
 		}
-		last = catalog.RefOf(raw)
+		last = catalog.RefOf(record)
 		resp.Deletions = append(resp.Deletions, &adminv1.DeletionInfo{Ref: last.String(),
-			Digest: catalog.ShownBy(raw, group), Site: group, State: "held"})
+			Digest: catalog.ShownBy(record, group), Site: group, State: "held"})
 	}
 	return resp, nil
 }

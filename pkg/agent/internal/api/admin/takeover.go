@@ -15,7 +15,8 @@ import (
 
 // TakeOver implements adminv1.AdminServiceServer.
 func (s *CatalogHandlers) TakeOver(ctx context.Context, req *adminv1.TakeOverRequest) (*adminv1.TakeOverResponse, error) {
-	return atHeadquarters(ctx, s.Base, "take repositories over", route.ChangeCatalog, req, adminv1.AdminServiceClient.TakeOver,
+	return atHeadquarters(ctx, s.Base, "take repositories over", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.TakeOver,
 		func(ctx context.Context, req *adminv1.TakeOverRequest, actor string) (*adminv1.TakeOverResponse, error) {
 			return &adminv1.TakeOverResponse{}, changeStatus(s.takeOver(ctx, req, actor))
 		})
@@ -40,19 +41,19 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 	has := func(list []catalog.Takeover, id string) bool {
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
-	held := catalog.Takeovers(s.Node.Catalog().Access())
+	current := catalog.Takeovers(s.Node.Catalog().Access())
 	change := func(t catalog.Takeover, undo bool) error {
 		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
 			Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}}})
 	}
 	for _, t := range next {
-		if !has(held, t.ID()) {
+		if !has(current, t.ID()) {
 			if err := change(t, false); err != nil {
 				return err
 			}
 		}
 	}
-	for _, t := range held {
+	for _, t := range current {
 		if t.Rule == req.GetRule() && !has(next, t.ID()) {
 			if err := change(t, true); err != nil {
 				return err

@@ -91,13 +91,13 @@ func (s *StatusHandlers) transferOf(f transfer.Progress, roster tree.Roster) *ad
 }
 
 // limitTop keeps the transfers that began first, up to a limit.
-func limitTop(t *adminv1.TopResponse, most int) {
+func limitTop(t *adminv1.TopResponse, limit int) {
 	slices.SortStableFunc(t.Transfers, func(x, y *adminv1.Transfer) int {
 		return cmp.Or(x.GetSince().AsTime().Compare(y.GetSince().AsTime()), cmp.Compare(x.GetSite(), y.GetSite()),
 			cmp.Compare(x.GetDigest(), y.GetDigest()))
 	})
-	if extra := len(t.Transfers) - most; extra > 0 {
-		t.Transfers, t.LeftOut = t.Transfers[:most], t.LeftOut+uint64(extra)
+	if extra := len(t.Transfers) - limit; extra > 0 {
+		t.Transfers, t.LeftOut = t.Transfers[:limit], t.LeftOut+uint64(extra)
 	}
 }
 

@@ -63,8 +63,11 @@ func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attem
 }
 
 // Unpublish implements adminv1.AdminServiceServer.
-func (s *RecordHandlers) Unpublish(ctx context.Context, req *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
-	return atHeadquarters(ctx, s.Base, "unpublish", route.ChangeCatalog, req, adminv1.AdminServiceClient.Unpublish, s.unpublish)
+func (s *RecordHandlers) Unpublish(
+	ctx context.Context, req *adminv1.UnpublishRequest,
+) (*adminv1.UnpublishResponse, error) {
+	return atHeadquarters(ctx, s.Base, "unpublish", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.Unpublish, s.unpublish)
 }
 
 func (s *RecordHandlers) unpublish(
@@ -105,7 +108,9 @@ func (s *RecordHandlers) Undo(ctx context.Context, req *adminv1.UndoRequest) (*a
 	return atHeadquarters(ctx, s.Base, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
 }
 
-func (s *RecordHandlers) undo(ctx context.Context, req *adminv1.UndoRequest, actor string) (*adminv1.UndoResponse, error) {
+func (s *RecordHandlers) undo(
+	ctx context.Context, req *adminv1.UndoRequest, actor string,
+) (*adminv1.UndoResponse, error) {
 	ref, err := overview.ParseRef(req.GetRef())
 	if err != nil {
 		return nil, err
@@ -151,8 +156,8 @@ func (s *RecordHandlers) undo(ctx context.Context, req *adminv1.UndoRequest, act
 	})
 }
 
-// deletedTogether bounds how much earlier than that of its image the deletion of a signature is published, if a registry
-// has deleted both at once.
+// deletedTogether is the longest time from the deletion of a signature to that of its image. Within it, a registry is
+// assumed to have deleted both at once.
 const deletedTogether = time.Minute
 
 // undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.

@@ -47,7 +47,9 @@ func (s *SiteHandlers) View(ctx context.Context, req *adminv1.ViewRequest) (*adm
 
 // Verify implements adminv1.AdminServiceServer. The root compares the catalog of a site with its own, and the site
 // compares its registry with its catalog.
-func (s *SiteHandlers) Verify(req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse]) error {
+func (s *SiteHandlers) Verify(
+	req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse],
+) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -198,7 +200,7 @@ func (s *SiteHandlers) compareViews(
 			return &adminv1.Difference{Kind: local.KindCatalogBehind, Shown: theirs.GetView(),
 				Reason: describeViews(snap.Position(), theirs)}, nil
 		}
-		if !wait.Sleep(ctx, route.WatchEvery) {
+		if !wait.Sleep(ctx, route.WatchInterval) {
 			return nil, ctx.Err()
 		}
 	}

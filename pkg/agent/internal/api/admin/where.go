@@ -40,7 +40,9 @@ type StatusHandlers struct {
 const maxPendingShown = 1000
 
 // Where implements adminv1.AdminServiceServer.
-func (s *StatusHandlers) Where(req *adminv1.WhereRequest, stream grpc.ServerStreamingServer[adminv1.WhereResponse]) error {
+func (s *StatusHandlers) Where(
+	req *adminv1.WhereRequest, stream grpc.ServerStreamingServer[adminv1.WhereResponse],
+) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
@@ -50,7 +52,8 @@ func (s *StatusHandlers) Where(req *adminv1.WhereRequest, stream grpc.ServerStre
 		return err
 	}
 	var sent *adminv1.WhereResponse
-	return route.WatchAtRoot(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Where,
+	return route.WatchAtRoot(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
+		adminv1.AdminServiceClient.Where,
 		func(noRoot string) error {
 			rec, err := s.Overview.Find(stream.Context(), ref)
 			if err != nil {
@@ -76,7 +79,8 @@ func (s *StatusHandlers) Pending(
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Pending,
+	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream,
+		adminv1.AdminServiceClient.Pending,
 		func(string) error {
 			limit := maxPendingShown
 			if req.GetAll() && !req.GetWatch() {
@@ -112,7 +116,9 @@ func (s *StatusHandlers) pendingRefs(site string, limit int) []catalog.Ref {
 }
 
 // Images implements adminv1.AdminServiceServer.
-func (s *StatusHandlers) Images(req *adminv1.ImagesRequest, stream grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
+func (s *StatusHandlers) Images(
+	req *adminv1.ImagesRequest, stream grpc.ServerStreamingServer[adminv1.ImagesResponse],
+) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
 		return err
@@ -134,12 +140,13 @@ func (s *StatusHandlers) Images(req *adminv1.ImagesRequest, stream grpc.ServerSt
 		}
 		return show()
 	}
-	err = route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images, func() error {
-		if registry.ValidRepository(wanted) { // a person asks for this one
-			s.Overview.FindPushes(stream.Context(), wanted)
-		}
-		return show()
-	})
+	err = route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
+		func() error {
+			if registry.ValidRepository(wanted) { // a person asks for this one
+				s.Overview.FindPushes(stream.Context(), wanted)
+			}
+			return show()
+		})
 	if route.WithoutRoot(err) {
 		st := status.Convert(err)
 		return status.Errorf(st.Code(), "%s; 'fanoutctl images --local' shows what site %s has", st.Message(),

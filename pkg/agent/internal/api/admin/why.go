@@ -58,13 +58,13 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 func (s *StatusHandlers) WhyWithoutRoot(
 	ctx context.Context, ref catalog.Ref, site, noRoot string,
 ) (*adminv1.WhyResponse, error) {
-	raw, rec := s.Desired.Record(ref)
+	record, desired := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
 	fix := "start the members of " + s.Config.Group + " that are down"
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
-		s.Diagnosis.Judge(resp, raw, rec)
+		s.Diagnosis.Judge(resp, record, desired)
 		if !s.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
 				"the agent has just started, and a root must confirm its log first", fix)
@@ -80,7 +80,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	switch {
 	case sh == nil:
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
-	case raw == nil: // it may be in the catalog all the same
+	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
 	unknown := causes.New(causes.CauseNoRoot, "only the root of "+s.Config.Group+" would know", fix)
@@ -89,7 +89,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	}
 	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
 		Trouble: unknown})
-	s.Diagnosis.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
 	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
 	resp.Cause, resp.Mend = causes.CauseNoRoot, fix
 	return resp, nil
@@ -97,7 +97,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 
 // why is the answer of the root. It begins with its own group.
 func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
-	raw, _ := s.Node.Catalog().Get(ref)
+	record, _ := s.Node.Catalog().Get(ref)
 	view := s.Node.Health(ref)
 	sh := overview.FindSite(view, site)
 	if sh == nil {
@@ -109,14 +109,14 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 	push := "" // that is not published yet
 	if !s.Tunnel {
 		var err error
-		if raw, push, err = s.Overview.FindNewest(ctx, ref); err != nil {
+		if record, push, err = s.Overview.FindNewest(ctx, ref); err != nil {
 			return nil, err
 		}
 		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
 	groups := s.Diagnosis.Route(view, sh.GetGroup())
-	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, raw, actor)
+	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
 	s.addTransfer(resp.Hops)
 	if s.Tunnel {
 		return resp, nil // the group above makes the answer
@@ -131,7 +131,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	s.Diagnosis.Judge(resp, raw, catalog.Project(raw, sh.GetGroup()))
+	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
 	return resp, nil
 }
 
@@ -151,16 +151,16 @@ func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
 // hops returns the hops from this group down to the site.
 func (s *StatusHandlers) hops(
 	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
-	raw *catalogv1.Record, actor string,
+	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	d := s.Diagnosis
 	reported := func(from int) {
 		for _, g := range groups[from:] {
-			hops = append(hops, d.ReportedHop(view, g, "", ref, raw))
+			hops = append(hops, d.ReportedHop(view, g, "", ref, record))
 		}
-		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, raw))
+		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, record))
 	}
-	if raw != nil && states.Of(s.Overview.SiteRef(view, sh, ref, raw)) == states.Unsubscribed {
+	if record != nil && states.Of(s.Overview.SiteRef(view, sh, ref, record)) == states.Unsubscribed {
 		reported(0)
 		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(groups, ref)
 		return hops, nil
@@ -177,12 +177,12 @@ func (s *StatusHandlers) hops(
 		if g.GetDetachedSince() != nil {
 			hop.Link = g.GetReason()
 		}
-		return withSite([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, raw)}, hop), nil
+		return withSite([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, record)}, hop), nil
 	}
-	hops = append(hops, s.ownHop(view, groups[0], ref, raw))
+	hops = append(hops, s.ownHop(view, groups[0], ref, record))
 	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, sh.GetSite(), actor)
 	if err == nil && len(below.GetHops()) > 0 {
-		return append(hops, s.fillUnknown(view, groups, sh, ref, raw, below.GetHops())...), below.GetNotes()
+		return append(hops, s.fillUnknown(view, groups, sh, ref, record, below.GetHops())...), below.GetNotes()
 	}
 	reported(1)
 	if err != nil && hops[1].GetAway() == "" {
@@ -195,9 +195,9 @@ func (s *StatusHandlers) hops(
 }
 
 func (s *StatusHandlers) ownHop(
-	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, raw *catalogv1.Record,
+	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, record *catalogv1.Record,
 ) *adminv1.WhyHop {
-	h := s.Diagnosis.ReportedHop(view, own, "", ref, raw)
+	h := s.Diagnosis.ReportedHop(view, own, "", ref, record)
 	s.Diagnosis.RefreshHop(h, ref)
 	return h
 }
@@ -206,18 +206,18 @@ func (s *StatusHandlers) ownHop(
 // knows less than the one above.
 func (s *StatusHandlers) fillUnknown(
 	view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
-	raw *catalogv1.Record, hops []*adminv1.WhyHop,
+	record *catalogv1.Record, hops []*adminv1.WhyHop,
 ) []*adminv1.WhyHop {
 	for i, h := range hops {
 		at := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
-		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || raw == nil {
+		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || record == nil {
 			continue
 		}
 		site := ""
 		if i == len(hops)-1 {
 			site = sh.GetSite()
 		}
-		if known := s.Diagnosis.ReportedHop(view, groups[at], site, ref, raw); states.Of(known) != states.Unknown {
+		if known := s.Diagnosis.ReportedHop(view, groups[at], site, ref, record); states.Of(known) != states.Unknown {
 			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}
@@ -235,14 +235,16 @@ func withSite(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
 }
 
 // askMember asks a member of this group about itself.
-func (s *StatusHandlers) askMember(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.WhyHop, error) {
+func (s *StatusHandlers) askMember(
+	ctx context.Context, site string, ref catalog.Ref, actor string,
+) (*adminv1.WhyHop, error) {
 	if site == s.Config.Site {
 		return s.Diagnosis.LocalHop(ctx, ref), nil
 	}
 	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
-	resp, err := s.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor), &adminv1.WhyRequest{Ref: ref.String(), Site: site,
-		Here: true})
+	resp, err := s.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor),
+		&adminv1.WhyRequest{Ref: ref.String(), Site: site, Here: true})
 	if err != nil {
 		return nil, err
 	}

@@ -49,7 +49,7 @@ func answer[Res any](
 	return elsewhere(ctx, i, forward, errs)
 }
 
-// elsewhere asks the other members of headquarters or, below it, the group above. errs has why nobody answers here.
+// elsewhere asks the other members of headquarters or, below it, the group above. errs says why this agent can't answer.
 func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs []error) (*Res, error) {
 	for _, addr := range i.next() {
 		res, err := askAt(ctx, i, addr, forward)
@@ -80,8 +80,8 @@ func (i *Issuer) next() (out []string) {
 	if len(out) > 0 && i.Node.Roster().Root != "" {
 		return out
 	}
-	// Until there is a root, the catalog may be empty or have old addresses. The raft group is known, or for a site that
-	// has not become a member yet, who can add it. The members mostly have the same port.
+	// Until there is a root, the catalog may be empty or have old addresses. So this uses the hosts of the raft servers
+	// and of raft.members, with this site's fabric port. Members usually have the same port.
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
 	add := func(site, raftAddr string) {
 		host, _, err := net.SplitHostPort(raftAddr)
@@ -98,8 +98,7 @@ func (i *Issuer) next() (out []string) {
 	return out
 }
 
-// askAt asks one agent: as this site, or without a certificate if that does not work because this site's own has
-// ended or is not accepted.
+// askAt asks one agent with this site's certificate. If that has expired or is refused, it asks without one.
 func askAt[Res any](ctx context.Context, i *Issuer, addr string, call ask[Res]) (*Res, error) {
 	if time.Now().Before(i.Identity.NotAfter()) {
 		conn, err := i.Peers.Conn(ctx, addr)

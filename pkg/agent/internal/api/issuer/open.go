@@ -27,7 +27,7 @@ const (
 	maxOpenRequest = 128 << 10
 	// openConnAge is how long a connection may last. A request takes less.
 	openConnAge = time.Minute
-	// Each host may ask this often. A site asks once in days.
+	// The rate limit for each host. A site sends a request only every few days.
 	openRate  = rate.Limit(1)
 	openBurst = 30
 	maxHosts  = 4096
@@ -36,15 +36,15 @@ const (
 // Open serves the clients that offer join.Protocol and show no certificate.
 type Open struct {
 	*alpn.Port
-	server *grpc.Server
-	places chan struct{} // one for each open connection
-	hosts  *lru.Cache[string, *rate.Limiter]
-	mu     sync.Mutex // for hosts: a host has one limiter
+	server    *grpc.Server
+	semaphore chan struct{} // has one element for each open connection
+	hosts     *lru.Cache[string, *rate.Limiter]
+	mu        sync.Mutex // for hosts: a host has one limiter
 }
 
 // NewOpen returns a server for the join service alone.
 func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshake time.Duration) *Open {
-	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), places: make(chan struct{}, maxOpenConns)}
+	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), semaphore: make(chan struct{}, maxOpenConns)}
 	o.hosts, _ = lru.New[string, *rate.Limiter](maxHosts) // fails only for a size below 1
 	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequest), grpc.MaxConcurrentStreams(2),
 		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshake),
@@ -92,8 +92,8 @@ func (o *Open) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		select {
-		case o.places <- struct{}{}:
-			return &placed{Conn: conn, leave: sync.OnceFunc(func() { <-o.places })}, nil
+		case o.semaphore <- struct{}{}:
+			return &limitedConn{Conn: conn, release: sync.OnceFunc(func() { <-o.semaphore })}, nil
 		default:
 			if c, ok := conn.(*alpn.Conn); ok {
 				conn = c.NetConn() // without waiting for the client
@@ -103,14 +103,14 @@ func (o *Open) Accept() (net.Conn, error) {
 	}
 }
 
-// placed is a connection that frees its place when it is closed.
-type placed struct {
+// limitedConn is a connection that releases its semaphore when it is closed.
+type limitedConn struct {
 	net.Conn
-	leave func()
+	release func()
 }
 
 // Close implements net.Conn.
-func (c *placed) Close() error {
-	c.leave()
+func (c *limitedConn) Close() error {
+	c.release()
 	return c.Conn.Close()
 }

@@ -93,7 +93,7 @@ func TestOpen_Requests(t *testing.T) {
 	}
 }
 
-// TestOpen_Connections: there are places for some connections, and each is free again after its connection.
+// TestOpen_Connections: the number of connections is limited, and a closed one no longer counts.
 func TestOpen_Connections(t *testing.T) {
 	t.Parallel()
 	addr, conf := serveOpen(t)

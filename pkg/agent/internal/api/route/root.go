@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// WatchEvery is the shortest time between two answers of a watch.
-	WatchEvery = 250 * time.Millisecond
-	// SitesAgain is the longest time between two answers of a watch that asks the sites themselves.
-	SitesAgain = 5 * time.Second
+	// WatchInterval is the shortest time between two answers of a watch.
+	WatchInterval = 250 * time.Millisecond
+	// RefreshInterval is the longest time between two answers of a watch that asks the sites themselves.
+	RefreshInterval = 5 * time.Second
 	// electedTimeout bounds how long a call waits for a member that was elected, and still applies what was committed.
 	electedTimeout = 5 * time.Second
 	// electionTimeout bounds how long a call waits for an election. After a root has failed, this member still names
@@ -58,7 +58,7 @@ var (
 	ReadCatalog   = Call{current: true}
 	ChangeCatalog = Call{current: true, once: true, elects: true}
 	ChangeMembers = Call{once: true, wait: true}
-	ReadSites     = Call{current: true, refresh: SitesAgain}
+	ReadSites     = Call{current: true, refresh: RefreshInterval}
 )
 
 // rootError means that the root was not found, so that nothing was asked and nothing was done.
@@ -99,7 +99,7 @@ func AtRoot[Req, Res any](
 		}
 		again := how.wait || time.Since(begin) < electionTimeout && (how.elects && WithoutRoot(err) || how.repeats && root != nil)
 		// The member that forwarded a call looks for the next root itself.
-		if !again || status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) || !wait.Sleep(ctx, WatchEvery) {
+		if !again || status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) || !wait.Sleep(ctx, WatchInterval) {
 			return res, err
 		}
 	}
@@ -202,7 +202,7 @@ func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient
 		conn, err := r.dialRoot(ctx)
 		var root adminv1.AdminServiceClient
 		if conn != nil {
-			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !connects(ctx, conn) && wait.Sleep(ctx, WatchEvery) {
+			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !connects(ctx, conn) && wait.Sleep(ctx, WatchInterval) {
 				continue
 			}
 			root = adminv1.NewAdminServiceClient(conn)
@@ -329,7 +329,7 @@ func (r *Router) Repeat(ctx context.Context, watch bool, refresh time.Duration, 
 		if err := show(); err != nil || !watch {
 			return err
 		}
-		if !wait.Sleep(ctx, WatchEvery) {
+		if !wait.Sleep(ctx, WatchInterval) {
 			return ctx.Err()
 		}
 		select {

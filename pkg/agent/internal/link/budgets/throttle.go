@@ -21,10 +21,10 @@ import (
 )
 
 const (
-	// longestSleep bounds how late a jump of the clock is noticed.
-	longestSleep = time.Minute
-	// shortestSleep is the time between two looks at a catalog that keeps changing, or that is being replayed.
-	shortestSleep = 20 * time.Millisecond
+	// maxSleep bounds how late a jump of the clock is noticed.
+	maxSleep = time.Minute
+	// minSleep is the time between two looks at a catalog that keeps changing, or that is being replayed.
+	minSleep = 20 * time.Millisecond
 	// longestHold is how long a member that starts lets no content pass while it waits for its log. Without a root it
 	// never gets further, and then it serves children by the catalog that it has.
 	longestHold = 30 * time.Second
@@ -73,13 +73,13 @@ func (t *Throttle) Run(ctx context.Context) {
 	rosters, stopRosters := t.Node.WatchRoster()
 	defer stopRosters()
 	for !t.Node.Replayed() && time.Since(t.began) < longestHold {
-		if !wait.Sleep(ctx, shortestSleep) {
+		if !wait.Sleep(ctx, minSleep) {
 			return
 		}
 	}
 	for {
 		timer := time.NewTimer(t.apply(time.Now()))
-		if !wait.Sleep(ctx, shortestSleep) {
+		if !wait.Sleep(ctx, minSleep) {
 			return
 		}
 		select {
@@ -103,7 +103,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		t.Logger.Info("the budget has changed", "budget", g.Name, "link", budget.FormatRate(link), "children",
 			budget.FormatRate(total))
 	}
-	sleep := longestSleep
+	sleep := maxSleep
 	b := t.transferBudget(now, g, false, 1)
 	if next := g.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
@@ -137,7 +137,7 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 		senders++
 	}
 	t.Server.SetBudget(t.transferBudget(now, g, true, senders))
-	sleep, sending := longestSleep, false
+	sleep, sending := maxSleep, false
 	if total > 0 {
 		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
 		sleep, sending = sendingPoll, now.Sub(t.Server.LastSent()) < sendingLasts+twoPieces

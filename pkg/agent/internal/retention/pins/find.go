@@ -111,7 +111,8 @@ func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, err
 func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor), &adminv1.PublishRequest{Look: pin.String()})
+	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor),
+		&adminv1.PublishRequest{Look: pin.String()})
 	if err != nil {
 		return catalog.Target{}, err
 	}

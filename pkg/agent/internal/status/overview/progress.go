@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// progressTimeout bounds the question how far another member is.
+// progressTimeout bounds the request for the progress of another member.
 const progressTimeout = 5 * time.Second
 
 // ProgressOf asks the root for the progress of another member with a ref. The text differs whenever there was progress;
