@@ -132,15 +132,15 @@ func (r *Runner) runTerm(ctx context.Context) {
 		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
-			return FabricView{Groups: v.Groups, Sites: v.Sites, Other: r.Node.OtherHistory, Receipt: receipts.check(), Pending: func(site string,
-				ref catalog.Ref) *treev1.PendingRef {
-				return v.Pending(site, ref)
-			}}
+			return FabricView{
+				Groups: v.Groups, Sites: v.Sites, Pending: v.Pending, Other: r.Node.OtherHistory, Receipt: receipts.check(),
+			}
+		},
+		exceptions: exceptions{ask: r.askException},
+		signatures: &signatures{
+			own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, promotions: r.Promotions, logger: r.Logger,
 		},
 	}).init()
-	c.exceptions.ask = r.askException
-	c.signatures = &signatures{own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, logger: r.Logger,
-		promotions: r.Promotions}
 	steps := newStepFinder(r.reportStep)
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}

@@ -47,7 +47,8 @@ func atHeadquarters[Req, Res any](
 	if err := s.headquarters(what); err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtRoot(ctx, s.Router, actor, how, req, call,
+		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 // atSite answers a call at a site of this group or of one below it.

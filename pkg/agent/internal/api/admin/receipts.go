@@ -17,9 +17,10 @@ func (s *SiteHandlers) Receipts(ctx context.Context, req *adminv1.ReceiptsReques
 	if len(req.GetRefs()) > maxReceipts {
 		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", len(req.GetRefs()), maxReceipts)
 	}
-	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Receipts, func() (*adminv1.ReceiptsResponse, error) {
-		return s.Overview.SignReceipts(ctx, req)
-	})
+	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Receipts,
+		func() (*adminv1.ReceiptsResponse, error) {
+			return s.Overview.SignReceipts(ctx, req)
+		})
 }
 
 // Unused implements adminv1.AdminServiceServer.

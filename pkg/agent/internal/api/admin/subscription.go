@@ -35,7 +35,8 @@ func atSubscriber[Req, Res any](
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
-	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtRoot(ctx, s.Router, actor, how, req, call,
+		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 // waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.

@@ -202,7 +202,8 @@ func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient
 		conn, err := r.dialRoot(ctx)
 		var root adminv1.AdminServiceClient
 		if conn != nil {
-			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !connects(ctx, conn) && wait.Sleep(ctx, WatchInterval) {
+			if !peers.Forwarded(ctx) && time.Since(begin) < electionTimeout && !connects(ctx, conn) &&
+				wait.Sleep(ctx, WatchInterval) {
 				continue
 			}
 			root = adminv1.NewAdminServiceClient(conn)

@@ -43,21 +43,21 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
+	view := w.Node.Health()
 	v := verdict{
 		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
 		origin:   rec.GetOrigin(),
 		onlySite: w.Overview.OnlySite(catalog.RefOf(raw), raw),
 		other:    map[string]bool{},
+		refused: func(site string) *treev1.Trouble {
+			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
+				return nil
+			}
+			return w.Overview.Refused(site)
+		},
 	}
-	view := w.Node.Health()
 	for _, h := range resp.GetHops() {
 		v.other[h.GetGroup()] = w.Node.OtherHistory(view.Group(h.GetGroup()))
-	}
-	v.refused = func(site string) *treev1.Trouble {
-		if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
-			return nil
-		}
-		return w.Overview.Refused(site)
 	}
 	w.compareShown(resp, raw)
 	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h != nil && states.Of(last) != states.NoRegistry {
