@@ -104,6 +104,8 @@ type Agent struct {
 	Embedded *registry.Embedded // nil unless the registry is embedded
 
 	released
+	// Deprecated: Queue is internal to the agent.
+	Queue *releasedQueue
 
 	// From the configuration and the data directory: see load.
 	opts          Options
@@ -125,7 +127,7 @@ type Agent struct {
 	meter        *traffic.Meter
 	desired      *desired.View
 	faults       *faults.Known
-	Queue        *queue.Queue
+	queue        *queue.Queue
 	refs         *refs.Table
 	Names        *naming.Names
 	Checks       *local.Checks
@@ -183,7 +185,7 @@ func New(cfg *config.Config, opts Options) (*Agent, error) {
 	logger := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group)
 	a := &Agent{
 		Config: cfg, Version: opts.Version, Logger: logger, Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
-		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), Queue: queue.NewQueue(), Checks: local.NewChecks(),
+		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), queue: queue.NewQueue(), Checks: local.NewChecks(),
 		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}),
 	}
 	if err := a.load(); err != nil {
@@ -232,7 +234,7 @@ func (a *Agent) load() (err error) {
 
 // Close releases what New opened. Run calls it.
 func (a *Agent) Close() error {
-	a.Queue.Stop()
+	a.queue.Stop()
 	if a.publisher != nil {
 		a.publisher.Announced.Due.Stop()
 	}

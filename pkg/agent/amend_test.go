@@ -36,7 +36,7 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 	})
 	deleting.Store(true)
 	must(t, hq.Registry.DeleteTag(t.Context(), "app/web", "1"))
-	hq.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
+	hq.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the agent sees a tag that shows nothing", func() error {
 		if digest := hq.shown(ref); digest != "" {
 			t.Fatalf("the tag was put back, and shows %s", digest)

@@ -244,7 +244,7 @@ func testAnnouncedLate(t *testing.T) {
 		t.Error("it is not checked again")
 	}
 	for range 3 { // sweeps check it, too
-		m.Queue.Add(k)
+		m.queue.Add(k)
 		until(t, "a worker has checked it", func() bool { n, _ := m.publisher.Announced.Get(k); return n.Seen })
 		if p := m.refs.Unpublished(ref); !strings.Contains(p.GetReason(), "does not show it yet") {
 			t.Fatalf("it is reported as %v", p)

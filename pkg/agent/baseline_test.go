@@ -445,7 +445,7 @@ func testBaselineCostsOneListMore(t *testing.T) {
 	m.cfg.Sweep.Interval = 24 * time.Hour
 	m.start().ready()
 	until(t, "what the tags show is known", func() bool {
-		return m.Queue.Idle() && m.history.Existing.Images.Load() == refs && !unread(storedStates(t, m.Agent))
+		return m.queue.Idle() && m.history.Existing.Images.Load() == refs && !unread(storedStates(t, m.Agent))
 	})
 	const ofHolds = 1 // only the first sweep lists the private holds
 	if lists, tags, read := c.of("GET tags"), c.of("HEAD manifests"), c.read; lists != 2*refs/tagsPer+ofHolds || tags != refs || read != 0 {

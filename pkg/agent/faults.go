@@ -33,7 +33,7 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		}
 		if len(corrected) > 0 {
 			for _, p := range a.refs.AllUnpublished() {
-				a.Queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
+				a.queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
 			}
 		}
 		if known = now; !wait.Sleep(ctx, time.Second) {

@@ -111,7 +111,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	m.start().ready()
 	<-m.Checks.FirstSweep()
 	c.put(t, "app/web", "1", note("one"))
-	m.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
+	m.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	m.publishes("app/web:1")
 	shown := func(repo, tag string) string {
 		t.Helper()

@@ -106,13 +106,13 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		}
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 		a.publisher.ExpectChange(k, change, publish.FirstCheck)
-		a.Queue.Add(k)
+		a.queue.Add(k)
 	case ev.Digest != "" && a.Config.Headquarters() && ev.Action == registry.ActionPush:
 		k.Digest = ev.Digest
 		a.publisher.ExpectChange(k, change, publish.FirstCheck)
-		a.Queue.Add(k)
+		a.queue.Add(k)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
 		k.Digest = ev.Digest
-		a.Queue.Later(k, keeper.DeletionTime) // its tags may be deleted next
+		a.queue.Later(k, keeper.DeletionTime) // its tags may be deleted next
 	}
 }

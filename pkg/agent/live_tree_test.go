@@ -149,7 +149,7 @@ func (l *live) push(ref string) string {
 	d, err := img.Digest()
 	must(l.t, err)
 	if l.Embedded == nil {
-		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	return d.String()
 }
@@ -321,7 +321,7 @@ func (l *live) retryFailed(hq *live, ref string) {
 	p := l.refs.Pending(at(ref))
 	if known := hq.Node.Health(at(ref)).Pending(l.Config.Site, at(ref)); p.GetState() == "failed" &&
 		known.GetState() == "failed" && known.GetAttempts() == p.GetAttempts() {
-		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 }
 

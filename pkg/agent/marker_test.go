@@ -98,7 +98,7 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 	})
 	m.raisedMarker()
 	s.use(t, after)
-	m.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
+	m.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the push is published", func() error {
 		if rec, _ := m.Node.Catalog().Get(at(ref)); rec.GetTarget().GetDigest() != second.Load() {
 			return fmt.Errorf("%v was pushed, and it has %v", second.Load(), rec)

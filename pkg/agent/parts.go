@@ -62,6 +62,7 @@ func (a *Agent) build() error {
 	}
 	a.buildKeeper()
 	a.setReleased()
+	a.Queue = &releasedQueue{a.queue, func() int { return a.queue.Waiting(queue.OlderTags) }}
 	return errors.Join(a.buildRollouts(promotions), a.buildAdmin(), a.buildReports())
 }
 
@@ -99,7 +100,7 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	})
 	a.throttle = &budgets.Throttle{
 		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
-		Unpark: a.Queue.Unpark, Logger: a.Logger,
+		Unpark: func() { a.queue.Wake(queue.Link) }, Logger: a.Logger,
 	}
 	return err
 }
@@ -112,7 +113,7 @@ func (a *Agent) buildHistory() (err error) {
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
 		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,
-		Compare: func(ref catalog.Ref) { a.Queue.AddUnlessWaiting(queue.KeyOf(ref)) },
+		Compare: func(ref catalog.Ref) { a.queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
 	return err
 }
@@ -120,24 +121,24 @@ func (a *Agent) buildHistory() (err error) {
 // buildActions creates the parts that change the registry and the catalog.
 func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Promotions) (err error) {
 	a.deliverer = &deliver.Deliverer{
-		Config: a.Config, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
-		Source: source.Chain{a.content, a.sites}, Queue: a.Queue, MergeInput: a.history.MergeInput,
+		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
+		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway,
 		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	}
 	a.auditor = &audit.Auditor{
 		Config: a.Config, Env: a.env, Registry: a.registry, Embedded: a.Embedded, Store: a.Store, Desired: a.desired,
 		Refs: a.refs, Content: a.content, Sites: a.sites, HoldContent: a.deliverer.HoldContent,
-		Failures: a.Queue.Failures, FirstSweep: a.Checks.FirstSweep(),
+		Failures: a.queue.Failures, FirstSweep: a.Checks.FirstSweep(),
 		Summarize: a.explainer.Summarize, Scrub: a.Counts.Scrub, Events: a.Events, Logger: a.Logger,
 	}
 	a.purger = &purge.Purger{
-		Config: a.Config, Env: a.env, Node: a.Node, Registry: a.registry, Store: a.Store, Refs: a.refs, Queue: a.Queue,
+		Config: a.Config, Env: a.env, Node: a.Node, Registry: a.registry, Store: a.Store, Refs: a.refs, Queue: a.queue,
 		Underway: underway.AddDigests, Explainer: a.explainer, Changed: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.publisher, err = publish.Open(publish.Deps{
 		Config: a.Config, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
-		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.Queue,
+		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.queue,
 		Policies: a.faults.Policies, Promotions: promotions, HasRemoved: a.purger.HasRemoved,
 		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	})
@@ -148,30 +149,30 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 func (a *Agent) buildKeeper() {
 	a.monitor = &keeper.Monitor{
 		Ping: a.Registry.Ping, CheckMarker: a.history.CheckMarker, Recheck: wait.NewNotifier(), Address: a.explainer.Address,
-		Back:   func() { a.refs.Rejoin(); a.Queue.Hurry(); a.history.Stale.Set() },
+		Back:   func() { a.refs.Rejoin(); a.queue.Hurry(); a.queue.Wake(queue.Registry); a.history.Stale.Set() },
 		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
-	a.missing = &keeper.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.Queue}
+	a.missing = &keeper.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.queue}
 	a.webhooks = &keeper.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
 	reporter := &keeper.Reporter{
 		Config: a.Config, Env: a.env, Refs: a.refs, Explainer: a.explainer, DiskError: a.Node.DiskTrouble,
 		Recheck: a.monitor.Recheck, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
 	}
 	a.keeper = &keeper.Keeper{
-		Config: a.Config, Env: a.env, Desired: a.desired, Refs: a.refs, Queue: a.Queue, Node: a.Node,
+		Config: a.Config, Env: a.env, Desired: a.desired, Refs: a.refs, Queue: a.queue, Checks: a.Checks, Node: a.Node,
 		Registry: a.registry, Content: a.content, History: a.history, Announced: a.publisher.Announced,
 		Deliverer: a.deliverer, Publisher: a.publisher, RepairHolds: a.auditor.RepairHolds,
 		Failed: reporter.Failed, ExplainDrift: a.explainer.ExplainDrift, Events: a.Events, Logger: a.Logger,
 	}
 	a.follower = &keeper.Follower{
-		Config: a.Config, Node: a.Node, Desired: a.desired, Refs: a.refs, Names: a.Names, Queue: a.Queue,
+		Config: a.Config, Node: a.Node, Desired: a.desired, Refs: a.refs, Names: a.Names, Queue: a.queue,
 		Store: a.Store, Checks: a.Checks, Env: a.env,
 		SweptBefore: a.history.SweptBefore, Stale: a.history.Stale, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.sweeper = sweep.New(sweep.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store,
 		Names: a.Names, Desired: a.desired, Refs: a.refs, Baseline: a.history, Node: a.member, Judge: a.keeper,
-		Publisher: a.publisher, Queue: a.Queue, CheckMarker: a.history.CheckMarker, Stale: a.history.Stale,
+		Publisher: a.publisher, Queue: a.queue, CheckMarker: a.history.CheckMarker, Stale: a.history.Stale,
 		Report: a.report, Explainer: a.explainer, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
 	})
 }

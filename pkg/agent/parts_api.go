@@ -49,7 +49,7 @@ func (a *Agent) buildAdmin() (err error) {
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
 		Comparing: a.sweeper.Comparing, Router: a.router, Events: a.Events, Logger: a.Logger,
-		Desired: a.desired, Queue: a.Queue,
+		Desired: a.desired, Queue: a.queue,
 	}
 	a.pins = &pins.Pinner{
 		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Store: a.Store, Desired: a.desired,
@@ -73,7 +73,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	why := &diagnose.Why{
 		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
 		Refs: a.refs, Explainer: a.explainer, Content: a.content, Fetcher: a.sites.Fetcher,
-		Compare: func(ref catalog.Ref) { a.Queue.Add(queue.KeyOf(ref)) },
+		Compare: func(ref catalog.Ref) { a.queue.Add(queue.KeyOf(ref)) },
 	}
 	// These two have locks, which all servers must share.
 	commands := &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
@@ -82,7 +82,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	server := func(base *admin.Base) *admin.Server {
 		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
 		publishing := &admin.PublishHandlers{
-			Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.Queue,
+			Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.queue,
 			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,
 			Groups: groups, Explainer: a.explainer, Tracer: a.spans(),
 		}

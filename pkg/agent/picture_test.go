@@ -64,7 +64,7 @@ func testTreeWorstAndLag(t *testing.T) {
 		}
 		return false
 	})
-	tree["hq/gd"].Queue.Hurry()
+	tree["hq/gd"].queue.Hurry()
 	<-hung
 	eventually(t, "it is degraded while the next attempt hangs", func() error {
 		m := hq.overview.Tree("").GetGroups()[1].GetMembers()[0]

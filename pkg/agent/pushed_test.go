@@ -91,7 +91,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 		return err
 	}
 	busy := queue.Key{Repository: "app/new", Tag: "1"}
-	must(t, m.Queue.Take(t.Context(), busy))
+	must(t, m.queue.Take(t.Context(), busy))
 	c.put(t, "app/new", "1", note("new"))
 	var all sync.WaitGroup
 	for name, ask := range map[string]func() error{"where": where, "why": why} {
@@ -103,7 +103,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 		})
 	}
 	all.Wait()
-	m.Queue.Done(busy, 0)
+	m.queue.Finish(busy, queue.Result{})
 	for name, ask := range map[string]func() error{"where": where, "why": why} {
 		if err := ask(); err != nil {
 			t.Errorf("%s, later: %v", name, err)

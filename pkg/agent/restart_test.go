@@ -44,7 +44,7 @@ func newLargeSite(t *testing.T, group string, parent *largeSite) *largeSite {
 		sp = spec{name: "city", group: group, parents: []string{parent.Config.Fabric.Listen}}
 	}
 	sp.extra += fmt.Sprintf("registry: {type: oci, url: %q}\n", s.url)
-	sp.prepare = func(a *Agent) { a.desired.Few, a.Queue.Backlog = fewTags, smallBacklog }
+	sp.prepare = func(a *Agent) { a.desired.Few, a.queue.Backlog = fewTags, smallBacklog }
 	s.site = layAtHome(t, sp)
 	return s
 }
@@ -68,7 +68,7 @@ func (s *largeSite) synced(records int) (most int) {
 		pending, _ := s.refs.AllPending()
 		most = max(most, len(pending))
 		h := overview.FindSite(s.Node.Health(), s.Config.Site)
-		if isReady(s.checks()) && h.GetState() == "synced" && s.Node.Catalog().Len() == records && s.Queue.Idle() {
+		if isReady(s.checks()) && h.GetState() == "synced" && s.Node.Catalog().Len() == records && s.queue.Idle() {
 			return most
 		}
 		if time.Now().After(end) {
@@ -210,7 +210,7 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 	hq.synced(tags)
 	publish := func(repo string) (catalog.Ref, string) {
 		ref, digest := hq.move(repo, "v1", repo)
-		hq.Queue.Add(queue.KeyOf(ref))
+		hq.queue.Add(queue.KeyOf(ref))
 		until(t, repo+" is published", func() bool { return hq.published(ref, digest) })
 		return ref, digest
 	}
@@ -232,7 +232,7 @@ func testBacklogHoldsUpNothingElse(t *testing.T) {
 		registry.ServeHTTP(w, r)
 	}))
 	city.content.Store(&slow)
-	city.site.prepare = func(a *Agent) { a.Queue.Backlog = tagsPer }
+	city.site.prepare = func(a *Agent) { a.queue.Backlog = tagsPer }
 	city.start()
 	until(t, "the urgent image is there", func() bool {
 		shown, _ := city.registry.Observe(t.Context(), fix)

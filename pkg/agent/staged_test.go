@@ -255,7 +255,7 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 	gdReg.again = "3600"
 	gdReg.mu.Unlock()
 	eventually(t, "the site waits for an hour", func() error {
-		gd.Queue.Hurry()
+		gd.queue.Hurry()
 		all, _ := gd.refs.AllPending()
 		if p := all["prod/web:1"]; p.GetNextAttempt() == nil || time.Until(p.GetNextAttempt().AsTime()) < 30*time.Minute {
 			return fmt.Errorf("it is reported as %v", p)

@@ -57,14 +57,13 @@ func (a *Agent) openState() (err error) {
 	if a.desired, err = desired.New(cfg, a.Node.Catalog); err != nil {
 		return err
 	}
-	a.desired.Few, a.Queue.Backlog = env.Bound(a.env, a.desired.Few), env.Bound(a.env, a.Queue.Backlog)
+	a.desired.Few, a.queue.Backlog = env.Bound(a.env, a.desired.Few), env.Bound(a.env, a.queue.Backlog)
 	rules := naming.RenameRules(cfg.Registry.Names.List())
 	a.Store.Name = rules.Name
 	a.refs, err = refs.Open(refs.Deps{
-		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.Queue, Report: a.report,
+		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.queue, Report: a.report,
 		Env: a.env,
 	})
-	a.Queue.InLine = a.refs.InLine
 	a.Names = &naming.Names{Rules: rules, InUse: a.refs.InUse}
 	return err
 }
@@ -108,7 +107,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	}
 	rc.NewProject, rc.MayWrite = neighbors.NewProject, a.desired.MayWrite
 	rc.UserAgent, rc.HeaderTimeout = userAgent(a.Version), cmp.Or(a.opts.RegistryTimeout, registryTimeout)
-	rc.Logger, rc.Env = a.Logger, a.env
+	rc.Logger, rc.Env, rc.ObeyRateLimit = a.Logger, a.env, true
 	switch r.Type {
 	case "none":
 		return "", nil

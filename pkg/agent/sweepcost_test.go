@@ -155,18 +155,18 @@ func waitIdle(t testing.TB, a *Agent, refs int) {
 	t.Helper()
 	<-a.Checks.FirstSweep()
 	until(t, "all refs are published", func() bool {
-		return a.Node.Catalog().Len() == refs && len(storedStates(t, a)) == refs && a.Queue.Idle()
+		return a.Node.Catalog().Len() == refs && len(storedStates(t, a)) == refs && a.queue.Idle()
 	})
 	// Its own records cause more work.
 	seen := a.Node.Catalog().Position().GetRevision()
-	until(t, "all records are processed", func() bool { _, revision := a.refs.AllPending(); return revision == seen && a.Queue.Idle() })
+	until(t, "all records are processed", func() bool { _, revision := a.refs.AllPending(); return revision == seen && a.queue.Idle() })
 }
 
 func (c *counting) sweep(t testing.TB, a *Agent, urgent bool) {
 	t.Helper()
 	c.reset()
 	must(t, a.sweeper.Sweep(t.Context(), urgent))
-	until(t, "the sweep's work is done", a.Queue.Idle)
+	until(t, "the sweep's work is done", a.queue.Idle)
 }
 
 // unchanged sweeps, and fails if that costs more than one list for each repository and one HEAD for each

@@ -37,7 +37,7 @@ func sweepHarbor(t testing.TB, images, tagsPer int, knobs harbortest.Knobs, exis
 		waitIdle(t, s.agent, images)
 	}
 	<-s.agent.Checks.FirstSweep()
-	until(t, "all images are known", s.agent.Queue.Idle)
+	until(t, "all images are known", s.agent.queue.Idle)
 	return s
 }
 
@@ -51,7 +51,7 @@ func (s *sweptHarbor) sweep(t testing.TB, urgent bool) (requests []string) {
 	t.Helper()
 	s.Requests()
 	must(t, s.agent.sweeper.Sweep(t.Context(), urgent))
-	until(t, "the sweep's work is done", s.agent.Queue.Idle)
+	until(t, "the sweep's work is done", s.agent.queue.Idle)
 	for _, r := range s.Requests() {
 		if r.Path != "/v2/" && !strings.HasSuffix(r.Path, "/projects/"+path.Dir(registry.MarkerRepository)) && !strings.Contains(r.Path, registry.MarkerRepository) {
 			requests = append(requests, r.Path)
@@ -157,7 +157,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 		<-site.Checks.FirstSweep()
 		until(t, group+" has compared all images", func() bool {
 			pending, revision := site.refs.AllPending()
-			return hq.Node.Catalog().Len() == images && revision == hq.Node.Catalog().Position().GetRevision() && len(pending) == 0 && site.Queue.Idle()
+			return hq.Node.Catalog().Len() == images && revision == hq.Node.Catalog().Position().GetRevision() && len(pending) == 0 && site.queue.Idle()
 		})
 		sweeper := site.sweeper
 		sweeper.Spread, sweeper.Changes.RereadEvery = time.Microsecond, math.MaxUint32 // as in startSweeping

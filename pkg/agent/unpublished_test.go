@@ -53,7 +53,7 @@ func (l *live) pushBroken(ref string) string {
 		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
 	must(l.t, remote.Put(to, m, via(l.t)))
 	if l.Embedded == nil {
-		l.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	return registry.DigestOf(m)
 }
@@ -214,7 +214,7 @@ func testUnpublishedNew(t *testing.T) {
 		return err
 	}, "is not published")
 	must(t, hq.Registry.DeleteTag(t.Context(), "app/new", "1"))
-	hq.Queue.Hurry()
+	hq.queue.Hurry()
 	says("it is gone", where, "app/new:1 is not in the catalog; ")
 	eventually(t, "the site is synced", func() error {
 		if m := hq.overview.Tree("").GetGroups()[0].GetMembers()[0]; m.GetState() != "synced" {
@@ -246,7 +246,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/app/other/") })
 	// A failed attempt to publish its referrers must not hide that.
 	hq.refs.BeginPublish(at("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
-	hq.Queue.Add(queue.Key{Repository: "app/other", Tag: "1"})
+	hq.queue.Add(queue.Key{Repository: "app/other", Tag: "1"})
 	eventually(t, "where reports the repository as unknown", func() error {
 		w, err := hq.whereIs("app/other:1")
 		if err != nil || w.GetSites()[0].GetState() != "unknown" || !strings.Contains(whereText(w), "Newer pushes are not known: s0 can't read it since") {
@@ -262,7 +262,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 		t.Errorf("why: %v", why)
 	}
 	g.refuses(nil)
-	hq.Queue.Hurry()
+	hq.queue.Hurry()
 	eventually(t, "the repository is known again", func() error {
 		if w, err := hq.whereIs("app/other:1"); err != nil || w.GetSites()[0].GetState() != "delivered" ||
 			len(w.GetUnpublished()) > 0 {
@@ -279,7 +279,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	hq.refs.BeginPublish(at("app/web:1"), refs.Change{Digest: web, Referrers: true})
 	digest := "sha256:" + strings.Repeat("a", 64)
 	hq.refs.NotePush(at("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
-	hq.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
+	hq.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "where names the push", func() error {
 		w, err := hq.whereIs("app/web:1")
 		if err != nil || w.GetSites()[0].GetState() != refs.Unpublished ||
@@ -382,7 +382,7 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	remove := func(ref string) {
 		t.Helper()
 		must(t, hq.Registry.DeleteTag(t.Context(), at(ref).Repository, at(ref).Tag))
-		hq.Queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		hq.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
 	hq.stage("prod/**")
 	for _, x := range []struct {
@@ -416,8 +416,8 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 	ref := at("app/going:1")
 	published(ref.String())
 	k := queue.KeyOf(ref)
-	must(t, hq.Queue.Take(t.Context(), k))
-	defer hq.Queue.Done(k, 0)
+	must(t, hq.queue.Take(t.Context(), k))
+	defer hq.queue.Finish(k, queue.Result{})
 	_, rec := hq.desired.Record(ref)
 	must(t, hq.publisher.PublishDeletion(t.Context(), rec, time.Now()))
 	if p := hq.refs.Unpublished(ref); p == nil || p.GetDigest() != "" {

@@ -59,7 +59,7 @@ func testVerifyNotLookedAt(t *testing.T) {
 	}
 	g.refuses(nil)
 	must(t, gd.Registry.DeleteTag(t.Context(), "app/web", "1"))
-	gd.Agent.Queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
+	gd.Agent.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the difference is accepted", func() error {
 		done, diffs := gd.verified()
 		if done.GetState() != "accepted" || len(diffs) != 1 || !diffs[0].GetAccepted() ||

@@ -173,7 +173,7 @@ func TestWhy_Refusals(t *testing.T) {
 			})
 			golden(t, r.name, agenttest.WhyText(w))
 			undo()
-			h.gd.Queue.Hurry()
+			h.gd.queue.Hurry()
 			h.gd.shows(r.ref, digest)
 		})
 	}

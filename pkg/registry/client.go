@@ -112,6 +112,9 @@ type Config struct {
 	ChunkBytes int64
 	// HeaderTimeout, CommitTimeout and StallTimeout; 0: the defaults.
 	HeaderTimeout, CommitTimeout, StallTimeout time.Duration
+	// ObeyRateLimit makes all requests fail with ErrTooMany after a 429, without being sent. That lasts as long as its
+	// Retry-After says, at least a second and at most a minute.
+	ObeyRateLimit bool
 }
 
 // Client sends requests to one registry.
@@ -126,6 +129,7 @@ type Client struct {
 	mayWrite      func(string) (func(), bool)
 	auth          *authenticator
 	transport     http.RoundTripper
+	limit         *rateLimit // nil without Config.ObeyRateLimit
 	// fallbackLocks serialises changes of a fallback tag.
 	fallbackLocks keyedLock
 	// manners is how this registry accepts uploads.
@@ -195,6 +199,9 @@ func New(cfg Config) (*Client, error) {
 			header: or(cfg.HeaderTimeout, DefaultHeaderTimeout),
 			stall:  or(cfg.StallTimeout, DefaultStallTimeout),
 		}}
+	if cfg.ObeyRateLimit {
+		c.limit = new(rateLimit)
+	}
 	return c, nil
 }
 

@@ -67,10 +67,14 @@ func (c *Client) do(ctx context.Context, in call) (*http.Response, error) {
 		return nil, err
 	}
 	for try := 1; ; try++ {
+		if err := c.limit.check(in, c.otherName(in.repo)); err != nil {
+			return nil, err
+		}
 		resp, err := c.attempt(ctx, in)
 		if err == nil {
 			return resp, nil
 		}
+		c.limit.note(err)
 		var e *Error
 		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || in.single || try == connectionTries ||
 			!brokenConnection(e) {

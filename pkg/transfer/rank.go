@@ -27,6 +27,9 @@ func (r Rank) compare(other Rank) int {
 
 func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
 
+// SizeClass returns the class of the image's size. Each class is eight times as large as the one before it.
+func (r Rank) SizeClass() int { return r.magnitude() / 3 }
+
 // rankOf returns what a function of a configuration says of a request, with a known priority.
 func rankOf(rank func(Request) Rank, req Request) Rank {
 	r := Rank{Priority: transferv1.Priority_PRIORITY_PUSH}

@@ -85,7 +85,7 @@ type slotCounts [2][urgent + 1][22]int
 
 // of returns the count for a slot, followed by those for larger images.
 func (c *slotCounts) of(s *slot) []int {
-	return c[min(s.fl.size/SmallBlob, 1)][s.rank.Priority][s.rank.magnitude()/3:]
+	return c[min(s.fl.size/SmallBlob, 1)][s.rank.Priority][s.rank.SizeClass():]
 }
 
 func (c *slotCounts) add(s *slot) {

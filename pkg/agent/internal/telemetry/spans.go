@@ -125,7 +125,7 @@ func TraceCause(raw, rec *catalogv1.Record, group, ours string) string {
 func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
 	switch {
 	case !span.Recorded(), err == nil:
-	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrInLine), errors.Is(err, causes.ErrNoPlace),
+	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrWaits),
 		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrUnkept):
 		span.Text(tracing.Outcome, outcomeSuperseded)
 	case ctx.Err() != nil:

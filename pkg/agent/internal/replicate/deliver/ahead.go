@@ -35,7 +35,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	}
 	var refused error // an image that has no place must not delay those that are released
 	for _, t := range catalog.Content(raw) {
-		if err := dr.fetchTarget(ctx, raw, t); errors.As(err, new(*causes.PrivateError)) {
+		if err := dr.fetchTarget(ctx, ref, raw, t); errors.As(err, new(*causes.PrivateError)) {
 			refused = err
 		} else if err != nil {
 			return err
@@ -93,7 +93,7 @@ func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
 }
 
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.
-func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t catalog.Target) error {
+func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, raw *catalogv1.Record, t catalog.Target) error {
 	ref := catalog.RefOf(raw)
 	defer dr.queueSignatures(ref.Repository, t)
 	if base := catalog.ExpiredBase(raw); base == t.Descriptor.GetDigest() {
@@ -113,7 +113,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, raw *catalogv1.Record, t c
 		}
 		dr.Refs.BeginAhead(ref, raw.GetRevision(), shows, dr.aheadReason(raw))
 		d := newDelivery(dr, ref, rec, "")
-		d.holdOnly = true
+		d.worker, d.holdOnly = worker, true
 		return d.carryOut(ctx)
 	})
 }

@@ -132,7 +132,8 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 	case u.closed:
 		return nil, store.ErrClosed
 	case u.blob == nil:
-		u.blob, err = u.arrived.d.site.Source.Open(ctx, u.req)
+		d := u.arrived.d
+		u.blob, err = d.site.Source.Open(ctx, u.req, func() error { return d.acquire(u.req.Size) })
 	}
 	return u.blob, err
 }

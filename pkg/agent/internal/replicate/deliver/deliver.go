@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -31,23 +32,17 @@ type Node interface {
 	Roster() tree.Roster
 }
 
-// Queue has the refs that must be compared with their records.
-type Queue interface {
-	Add(queue.Key)
-	Later(queue.Key, time.Duration)
-	Failures(queue.Key) int
-}
-
 // Deliverer changes tags in this site's registry. It owns the turn of the sets of tags that move together.
 type Deliverer struct {
 	Config   *config.Config
+	Env      *env.Env
 	Registry *local.Registry
 	Store    naming.Store
 	Desired  *desired.View
 	Refs     *refs.Table
 	Source   source.Source
 	Node     Node
-	Queue    Queue
+	Queue    *queue.Queue
 	// MergeInput returns what is known of a ref whose tag shows a digest.
 	MergeInput func(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
 	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
@@ -67,8 +62,7 @@ type Deliverer struct {
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
-// tag shows now. After an interruption at any point it can be called again. causes.ErrInLine means that the ref
-// returns to the queue when the tag can be put.
+// tag shows now. After an interruption at any point it can be called again. Like all steps, it may return a *refs.Wait.
 func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error {
 	m := dr.newMove(rec, ours, time.Now())
 	if m.d != nil {

@@ -14,7 +14,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -32,6 +31,7 @@ const maxPlans = 3
 type delivery struct {
 	site        *Deliverer
 	ref         catalog.Ref
+	worker      catalog.Ref // the ref whose attempt this is a part of; zero: it must not wait for the link
 	rec         *catalogv1.Record
 	repo        string        // into which the content goes: that of the ref, or the place of the hold
 	other       string        // the other one of these two, if it may have the content
@@ -68,7 +68,7 @@ type delivery struct {
 
 func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours string) *delivery {
 	return &delivery{
-		site: dr, ref: ref, rec: rec, repo: ref.Repository, ours: ours, present: -1,
+		site: dr, ref: ref, worker: ref, rec: rec, repo: ref.Repository, ours: ours, present: -1,
 		manifests: map[string]registry.Manifest{}, manifestSizes: map[string]int64{},
 		parsed: map[string]reconcile.Manifest{}, blobSizes: map[string]int64{}, rootOf: map[string]string{},
 		foreign: map[string]bool{}, wrongSize: map[string]bool{},
@@ -150,12 +150,14 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		}
 	}
 	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
-		// A source other than the link may take long, too. Only the link insists on a place.
-		priority, _ := d.site.Refs.Priority(d.ref)
-		queue.ClaimPlace(ctx, priority, plan.BytesToFetch)
+		if err := d.checkSpace(plan.BytesToFetch); err != nil {
+			return err
+		}
+		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
 	}
 	for _, stage := range plan.Stages {
 		if err := d.runStage(ctx, stage); err != nil {
+			d.noteSpace(plan.BytesToFetch, err)
 			return err
 		}
 		if err := d.listReferrers(ctx); err != nil {
@@ -277,8 +279,8 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		if err := d.restoreSignatures(ctx); err != nil {
 			return err
 		}
-		if d.inOrder && d.waitsInLine() {
-			return causes.ErrInLine
+		if err := d.checkOrder(ctx); err != nil {
+			return err
 		}
 		if d.prove {
 			if err := d.proveServed(ctx); err != nil {

@@ -52,7 +52,7 @@ func (s *mapSource) Has(_ context.Context, req transfer.Request) (bool, error) {
 	return s.content[req.Digest] != nil, nil
 }
 
-func (s *mapSource) Open(_ context.Context, req transfer.Request) (source.Blob, error) {
+func (s *mapSource) Open(_ context.Context, req transfer.Request, _ func() error) (source.Blob, error) {
 	content, ok := s.content[req.Digest]
 	if !ok {
 		return nil, transfer.ErrNotFound

@@ -29,7 +29,6 @@ func (dr *Deliverer) Freeze(
 	case lead == nil:
 		return dr.keepFrozen(ctx, raw, ours, f, until)
 	}
-	dr.Refs.Park(lead.ref, refs.UntilThaw) // then it need not go back
 	if err := dr.CheckTurn(ctx, lead.rec); err != nil {
 		return err
 	}
@@ -44,7 +43,7 @@ func (dr *Deliverer) Freeze(
 	for _, other := range records {
 		m, err := dr.planReturn(ctx, other)
 		if m != nil {
-			err = dr.holdAhead(ctx, other, m.rec)
+			err = dr.holdAhead(ctx, lead.ref, other, m.rec)
 		}
 		if err != nil {
 			return together(other, err)
@@ -65,21 +64,18 @@ func (dr *Deliverer) keepFrozen(
 	ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time,
 ) error {
 	ref := catalog.RefOf(raw)
-	if err := dr.holdAhead(ctx, raw, dr.Desired.Project(raw)); err != nil {
+	if err := dr.holdAhead(ctx, ref, raw, dr.Desired.Project(raw)); err != nil {
 		return err
 	}
-	dr.Refs.Park(ref, refs.UntilThaw)
 	if !slices.Contains(dr.Desired.Catalog().Freezes(time.Now()), f) {
-		return causes.ErrChanged // it has ended or changed meanwhile, and the ref was not parked then
+		return causes.ErrChanged // it has ended or changed while the content came
 	}
-	dr.Refs.Leave(ref, raw.GetRevision(), refs.Difference{State: refs.Held, Shows: ours,
-		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)})
-	dr.Queue.Later(queue.KeyOf(ref), max(time.Until(until), time.Second))
-	return nil
+	return &refs.Wait{For: queue.Thaw, After: max(time.Until(until), time.Second), Revision: raw.GetRevision(), Shows: ours,
+		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)}
 }
 
 // holdAhead makes this registry hold the content of rec, which the tag of raw will show, unless it does already.
-func (dr *Deliverer) holdAhead(ctx context.Context, raw, rec *catalogv1.Record) error {
+func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, raw, rec *catalogv1.Record) error {
 	if rec.GetDeleted() {
 		return nil
 	}
@@ -87,7 +83,7 @@ func (dr *Deliverer) holdAhead(ctx context.Context, raw, rec *catalogv1.Record) 
 	if held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
-	return dr.fetchTarget(ctx, raw, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
+	return dr.fetchTarget(ctx, worker, raw, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
 }
 
 // planReturn returns the move of a frozen tag that goes back, or nil if it stays. The tag never shows an image

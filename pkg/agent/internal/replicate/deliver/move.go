@@ -37,6 +37,14 @@ func (dr *Deliverer) newMove(rec *catalogv1.Record, ours string, seenAt time.Tim
 	return m
 }
 
+// forWorker sets delivery.worker.
+func (m *move) forWorker(ref catalog.Ref) *move {
+	if m.d != nil {
+		m.d.worker = ref
+	}
+	return m
+}
+
 // moveAlone carries out a move that waits for no other.
 func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) error {
 	if err := dr.apply(ctx, m, func(context.Context) error { return nil }); err != nil {

@@ -13,20 +13,22 @@ import (
 // that rollout although it leaves no release.
 const rollbackArrival = 10 * time.Minute
 
-// waitsInLine reports whether the tag must wait for older ones: see refs.Table.WaitInLine. A tag that a rollout
-// moves never waits, and neither does one that only gets referrers.
-func (d *delivery) waitsInLine() bool {
+// checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that a rollout moves never waits, and neither
+// does one that only gets referrers.
+func (d *delivery) checkOrder(ctx context.Context) error {
 	dr, digest := d.site, d.rec.GetTarget().GetDigest()
-	st, err := dr.Refs.Stored(d.ref)
-	if err != nil || d.ours == digest {
-		return false
+	if !d.inOrder || d.ours == digest {
+		return nil
 	}
+	st, err := dr.Refs.Stored(d.ref)
 	raw, _ := dr.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(raw, dr.Config.Group, d.ours)
-	justChanged := desired.ChangedBy(raw) != "" &&
-		time.Since(raw.GetPublishedAt().AsTime()) < rollbackArrival
+	justChanged := desired.ChangedBy(raw) != "" && time.Since(raw.GetPublishedAt().AsTime()) < rollbackArrival
 	again := st.Base == digest
-	return (again || rollout == "" && !justChanged) && dr.Refs.WaitInLine(d.ref, again)
+	if err != nil || !again && (rollout != "" || justChanged) {
+		return err
+	}
+	return dr.Refs.CheckOrder(d.ref, again)
 }
 
 // keepNewestLast dates the newest release of a repository again after an older tag was put, so that a rule for the

@@ -73,27 +73,33 @@ func (dr *Deliverer) goesBack(m *move) bool {
 	return desired.WithdrawnBy(raw, dr.Config.Group, m.ours) != "" || st.ShowedEarlier(catalog.TagDigest(m.rec))
 }
 
-// awaitsPhase reports whether the moves of one phase must wait for a ref outside their set, and queues them for later.
+// awaitedPhase returns why the moves of one phase must wait for a ref outside their set, or "".
 // A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
-func (dr *Deliverer) awaitsPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) bool {
+func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) string {
 	seen := map[catalog.Ref]bool{}
 	for _, raw := range set {
 		seen[catalog.RefOf(raw)] = true
 	}
 	for _, m := range moves {
 		if reason := dr.whyNotYet(ctx, m, seen); reason != "" {
-			dr.postpone(moves, reason)
-			return true
+			return reason
 		}
 	}
-	return false
+	return ""
 }
 
-func (dr *Deliverer) postpone(moves []*move, reason string) {
+// postpone lets some moves wait for an earlier phase. It returns the wait of the worker's own ref, if that is among them.
+func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason string) (err error) {
 	for _, m := range moves {
-		dr.Refs.Wait(m.ref, m.rec.GetRevision(), reason)
-		dr.Queue.Later(queue.KeyOf(m.ref), phasePoll)
+		w := waitForSet(m.rec, reason)
+		if w.After = phasePoll; m.ref == own {
+			err = w
+			continue
+		}
+		dr.Refs.Await(m.ref, w)
+		dr.Queue.Later(queue.KeyOf(m.ref), w.After)
 	}
+	return err
 }
 
 // whyNotYet returns what a move waits for, or "". It skips the refs in seen, and adds those that it checks.

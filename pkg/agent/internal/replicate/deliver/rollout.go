@@ -19,8 +19,10 @@ import (
 // into the queue.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error) {
 	rollout, back := desired.RolloutOf(raw, dr.Config.Group, ours)
-	if !back && !dr.Desired.Project(raw).GetDeleted() && dr.awaitsTakenOver(raw, rollout) {
-		return true, nil
+	if !back && !dr.Desired.Project(raw).GetDeleted() {
+		if err := dr.awaitTakenOver(raw, rollout); err != nil {
+			return true, err
+		}
 	}
 	with := dr.movingWith(raw, rollout, back)
 	if len(with) == 0 {
@@ -28,8 +30,13 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 			return false, nil
 		}
 		m := dr.newMove(dr.Desired.Project(raw), ours, time.Now())
-		err := dr.classify(ctx, m)
-		return err == nil && dr.awaitsPhase(ctx, []*move{m}, []*catalogv1.Record{raw}), err
+		if err := dr.classify(ctx, m); err != nil {
+			return false, err
+		}
+		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{raw}); reason != "" {
+			return true, dr.postpone(m.ref, []*move{m}, reason)
+		}
+		return false, nil
 	}
 	ref := catalog.RefOf(raw)
 	if !dr.canMove(raw) {
@@ -39,9 +46,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record,
 	}
 	for _, o := range with {
 		if !dr.canMove(o) {
-			dr.Refs.Wait(ref, raw.GetRevision(), "its content is here; its tag moves together with "+
+			return true, waitForSet(raw, "its content is here; its tag moves together with "+
 				catalog.RefOf(o).String()+", whose content is not here yet")
-			return true, nil
 		}
 	}
 	for _, o := range with {
@@ -110,14 +116,14 @@ func (dr *Deliverer) movingWith(raw *catalogv1.Record, rollout string, back bool
 	return out
 }
 
-// maxAwaited is how many failures of a ref end the wait of awaitsTakenOver.
+// maxAwaited is how many failures of a ref end the wait of awaitTakenOver.
 const maxAwaited = 5
 
-// awaitsTakenOver reports whether a tag has to wait for a ref of its rollout that a later one has taken over, and whose
+// awaitTakenOver returns a *refs.Wait if a tag has to wait for a ref of its rollout that a later one has taken over, and whose
 // content is not here yet. Else a site that missed both would show, until then, a set that nobody has released.
-func (dr *Deliverer) awaitsTakenOver(raw *catalogv1.Record, rollout string) bool {
+func (dr *Deliverer) awaitTakenOver(raw *catalogv1.Record, rollout string) error {
 	if rollout == "" {
-		return false
+		return nil
 	}
 	snap := dr.Desired.Catalog()
 	for rec := range snap.InRollout(rollout) {
@@ -128,9 +134,7 @@ func (dr *Deliverer) awaitsTakenOver(raw *catalogv1.Record, rollout string) bool
 		if f, _ := dr.Desired.Frozen(rec); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
 			continue
 		}
-		dr.Refs.Wait(catalog.RefOf(raw), raw.GetRevision(),
-			"its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
-		return true
+		return waitForSet(raw, "its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
 	}
-	return false
+	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -41,13 +42,13 @@ const maxMovesFailed = 256
 func (dr *Deliverer) moveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) error {
-	set, err := dr.moveInTurn(queue.WithoutLink(ctx), rollout, records, plan)
-	if !errors.Is(err, causes.ErrNoPlace) {
+	set, err := dr.moveInTurn(ctx, rollout, records, plan)
+	if !refs.WaitsFor(err, queue.Permit) {
 		return err
 	}
 	return dr.Refs.WhileKept(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
-			if err := dr.prepare(ctx, m); err != nil {
+			if err := dr.prepare(ctx, m, catalog.RefOf(records[0])); err != nil {
 				return err
 			}
 		}
@@ -69,7 +70,7 @@ func (dr *Deliverer) moveInTurn(
 			return nil, err
 		}
 		if m != nil {
-			set = append(set, m)
+			set = append(set, m.forWorker(catalog.Ref{}))
 		}
 	}
 	if err := wait.Each(ctx, len(set), func(ctx context.Context, i int) error { return dr.classify(ctx, set[i]) }); err != nil {
@@ -102,12 +103,12 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 	for len(set) > 0 {
 		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
 		later := set[len(now):]
-		if dr.awaitsPhase(ctx, now, records) {
-			dr.postpone(later, "its tag moves after that of "+now[0].ref.String())
-			return outcome
+		if reason := dr.awaitedPhase(ctx, now, records); reason != "" {
+			return cmp.Or(outcome, dr.postpone(ref, now, reason),
+				dr.postpone(ref, later, "its tag moves after that of "+now[0].ref.String()))
 		}
 		if err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
-			return errorFor(ref, later[i], dr.prepare(ctx, later[i]))
+			return errorFor(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
 		}); err != nil {
 			return err
 		}
@@ -121,6 +122,7 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 			if err := dr.finish(m, rollout); err != nil {
 				return err
 			}
+			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
 			done = done || m.ref == ref
 		}
 		set, outcome = later, cmp.Or(outcome, unsupported)
@@ -129,13 +131,19 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 	return outcome
 }
 
-// prepare does all of a move but the change of its tag.
-func (dr *Deliverer) prepare(ctx context.Context, m *move) error {
-	stop := func(context.Context) error { return causes.ErrChanged }
-	if err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt), stop); !errors.Is(err, causes.ErrChanged) {
-		return err
+// prepare does all of a move but the change of its tag, as a part of the attempt for a ref.
+func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) error {
+	prepared := &refs.Wait{For: queue.Set}
+	err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt).forWorker(worker), func(context.Context) error { return prepared })
+	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) { // the move itself finds the change again
+		return nil
 	}
-	return nil
+	return err
+}
+
+// waitForSet returns the wait of a record's tag for the others that move with it.
+func waitForSet(rec *catalogv1.Record, reason string) *refs.Wait {
+	return &refs.Wait{For: queue.Set, Revision: rec.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
 }
 
 // errorFor returns the error of a move as that of a ref of its set.
@@ -202,6 +210,6 @@ func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
 			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
 			continue
 		}
-		dr.Refs.Wait(m.ref, m.rec.GetRevision(), "put back: another ref that moves together with it failed")
+		dr.Refs.Await(m.ref, waitForSet(m.rec, "put back: another ref that moves together with it failed"))
 	}
 }

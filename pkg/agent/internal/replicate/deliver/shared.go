@@ -5,16 +5,13 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// StandbyError means that another member of the shared storage delivers a ref. Its text names the member.
-type StandbyError struct{ Reason string }
-
-func (e StandbyError) Error() string { return e.Reason }
-
-// CheckTurn returns a StandbyError if another member should deliver a record to the shared storage.
+// CheckTurn returns a *refs.Wait if another member should deliver a record to the shared storage.
 func (dr *Deliverer) CheckTurn(ctx context.Context, rec *catalogv1.Record) error {
 	if dr.Config.Registry.Shared == "" {
 		return nil
@@ -24,8 +21,9 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, rec *catalogv1.Record) error
 		return nil
 	}
 	first := set[0].Site
-	if dr.Refs.StandBy(ref, rec.GetRevision(), first, func() string { return dr.AskProgress(ctx, ref, first) }) {
-		return StandbyError{causes.SharedStorage(first).GetSummary()}
+	if dr.Refs.LeavesTo(ref, rec.GetRevision(), first, func() string { return dr.AskProgress(ctx, ref, first) }) {
+		cause := causes.SharedStorage(first)
+		return &refs.Wait{For: queue.Member, Reason: cause.GetSummary(), Cause: cause}
 	}
 	return nil
 }

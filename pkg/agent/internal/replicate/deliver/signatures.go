@@ -166,7 +166,7 @@ func (d *delivery) restoreSignature(ctx context.Context, raw *catalogv1.Record, 
 	}
 	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
 	m := dr.newMove(rec, "", seenAt)
-	m.d.signs = append(slices.Clone(d.signs), d.ref)
+	m.d.worker, m.d.signs = d.worker, append(slices.Clone(d.signs), d.ref)
 	err = dr.apply(ctx, m, func(context.Context) error {
 		if now, _ := dr.Desired.Record(ref); now.GetRevision() != raw.GetRevision() {
 			return causes.ErrChanged

@@ -6,16 +6,13 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// errPaused means that nothing is done for a ref now, and that it comes back into the queue by itself.
-var errPaused = errors.New("the ref waits for the registry")
 
 // reconcileTag compares a tag in the catalog, in the registry and in this site's store, and does what follows
 // from the difference.
@@ -59,10 +56,7 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 		defer k.Queue.Add(f.key)
 		return k.Refs.Delivered(f.rec, f.since)
 	case reconcile.Pause:
-		if d.Wait > 0 {
-			k.Queue.Later(f.key, d.Wait)
-		}
-		return errPaused
+		return &refs.Wait{For: queue.Timeout, After: d.Wait}
 	case reconcile.Distrust:
 		_, err := k.History.CheckMarker(ctx)
 		return cmp.Or(err, causes.ErrChanged)
@@ -83,7 +77,7 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 	case d.Next == reconcile.Freeze:
 		return k.Deliverer.Freeze(ctx, f.raw, f.ours, f.freeze, f.frozenUntil)
 	case d.Next == reconcile.StandBy:
-		return deliver.StandbyError{Reason: "the shared storage was changed by another member, whose record may be on its way"}
+		return &refs.Wait{For: queue.Member} // another member has changed the shared storage, and its record may be on its way
 	case d.Turn:
 		if err := k.Deliverer.CheckTurn(ctx, f.rec); err != nil {
 			return err
@@ -200,7 +194,7 @@ func (k *Keeper) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error
 		return k.Refs.Delivered(f.rec, f.since)
 	}
 	err := k.Deliverer.Deliver(ctx, f.rec, f.ours)
-	if k.Config.Headquarters() && !errors.Is(err, causes.ErrNoPlace) {
+	if k.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {
 		k.Queue.Add(f.key)
 	}
 	return err

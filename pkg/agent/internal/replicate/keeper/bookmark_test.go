@@ -95,7 +95,7 @@ func TestBookmark(t *testing.T) {
 func TestFollower_Backlog(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.addRecords(20)
-		time.Sleep(freshAge)
+		time.Sleep(recentRecord)
 		s.publish(imageB)
 		_, stop := s.restart(5)
 		defer stop()
@@ -103,7 +103,7 @@ func TestFollower_Backlog(t *testing.T) {
 		if keys := s.Queue.Prompted(); len(keys) != 6 || !slices.Contains(keys, webKey) || s.Refs.Reached() != 6 {
 			t.Errorf("revision %d is reached, and these are queued: %v", s.Refs.Reached(), keys)
 		}
-		go s.Queue.Serve(t.Context(), 1, func(k queue.Key) { s.Queue.Done(k, time.Hour) })
+		go s.Queue.Serve(t.Context(), 1, func(k queue.Key) { s.Queue.Finish(k, queue.Retry(time.Hour)) })
 		time.Sleep(time.Minute)
 		if n := len(s.Queue.Prompted()); n != 21 || s.Refs.Reached() != 22 {
 			t.Errorf("revision %d is reached, and %d keys are queued", s.Refs.Reached(), n)

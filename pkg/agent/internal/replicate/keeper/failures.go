@@ -10,7 +10,6 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -18,7 +17,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -39,16 +37,16 @@ type Reporter struct {
 	warned warnings
 }
 
-// Failed reports that work on a key has failed so many times in a row, and is retried after wait.
-func (r *Reporter) Failed(key queue.Key, err error, failures int, wait time.Duration) {
-	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
+// Failed reports that work on a key has failed, and is retried after wait.
+func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duration) {
+	ref, err, failures := key.Ref(), failure.Err, failure.Attempts
 	if disk := r.DiskError(); disk != nil && errors.Is(err, causes.ErrChanged) {
 		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
 	}
-	err = r.withFreeSpace(err)
+	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 	r.Explainer.NoteMissing(ref.Repository, err)
 	cause := r.Explainer.Explain(ref, err)
-	failure := refs.Failure{Err: err, Cause: cause, Attempts: failures, Next: time.Now().Add(wait)}
+	failure.Err, failure.Cause, failure.Next = err, cause, time.Now().Add(wait)
 	if causes.IsPullRule(cause) {
 		r.refused(ref, failure)
 		return
@@ -69,23 +67,6 @@ func (r *Reporter) Failed(key queue.Key, err error, failures int, wait time.Dura
 		r.Recheck.Set()
 	}
 	r.Refs.Fail(ref, failure)
-}
-
-// withFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
-// no more than status 500.
-func (r *Reporter) withFreeSpace(err error) error {
-	var re *registry.Error
-	if r.Config.Registry.Type != "embedded" || !errors.As(err, &re) || re.Status < 500 {
-		return err
-	}
-	left, ok := local.FreeSpace(r.Env, r.Config.Registry.Data)
-	if !ok {
-		return err
-	}
-	if left >= local.MinFreeSpace {
-		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
-	}
-	return &causes.DiskFullError{Err: err, Left: left}
 }
 
 const (

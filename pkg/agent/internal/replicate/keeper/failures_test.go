@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
@@ -23,7 +24,7 @@ func TestReportFailure_Log(t *testing.T) {
 	k, log := newLogging(t)
 	for _, err := range []error{errors.New("reading the index: entry 3: odd length"), &registry.Error{Op: string(registry.OpPutTag), Status: http.StatusBadGateway, Message: "entry 3"}} {
 		log.Reset()
-		k.Failed(queue.Key{Repository: "team/app", Tag: "1"}, err, 1, time.Minute)
+		k.Failed(queue.Key{Repository: "team/app", Tag: "1"}, refs.Failure{Err: err, Attempts: 1}, time.Minute)
 		if unexplained := !errors.As(err, new(*registry.Error)); strings.Contains(log.String(), err.Error()) != unexplained {
 			t.Errorf("%v: the log has %s", err, log)
 		}
@@ -35,7 +36,7 @@ func TestReportFailure_Once(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k, log := newLogging(t)
 		fail := func(tag string, op registry.Operation, status int) {
-			k.Failed(queue.Key{Repository: "team/app", Tag: tag}, &registry.Error{Op: string(op), Status: status, Repository: "team/app"}, 1, time.Minute)
+			k.Failed(queue.Key{Repository: "team/app", Tag: tag}, refs.Failure{Err: &registry.Error{Op: string(op), Status: status, Repository: "team/app"}, Attempts: 1}, time.Minute)
 		}
 		lines := func() int {
 			defer log.Reset()

@@ -79,7 +79,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		}
 		deletions.update(f, snap)
 		freezes.update(f, snap)
-		f.Refs.Unpark(refs.UntilRolloutEnds, func(ref catalog.Ref) bool { return snap.ActiveRollout(ref) == nil })
+		f.Queue.WakeIf(queue.RolloutEnd, func(k queue.Key) bool { return snap.ActiveRollout(k.Ref()) == nil })
 		pos := snap.Position()
 		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
 			// Records with old revisions may be new here, so all are read.
@@ -162,8 +162,8 @@ func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
 	return received
 }
 
-// freshAge is the age up to which a record is queued however full the queue is.
-const freshAge = 10 * time.Minute
+// recentRecord is the age up to which a record is queued however full the queue is.
+const recentRecord = 10 * time.Minute
 
 // offer queues a record, or defers it.
 func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
@@ -187,7 +187,7 @@ func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 			return false
 		}
 	}
-	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, freshAge) && f.Refs.Pending(ref) == nil
+	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
@@ -276,7 +276,7 @@ func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 		f.Events.Normal("Thawed", "", "tags may change again")
 	}
 	w.reported = now
-	f.Refs.Unpark(refs.UntilThaw, func(catalog.Ref) bool { return true })
+	f.Queue.Wake(queue.Thaw)
 	f.Report.Set()
 }
 

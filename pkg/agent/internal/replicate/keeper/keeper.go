@@ -1,9 +1,10 @@
 // Package keeper keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
-// queue, and workers reconcile them in three steps:
+// queue, and workers reconcile them in four steps:
 //
 //  1. gather.go reads the facts. It changes no tag, no record and no state of a ref.
 //  2. reconcile.Decide returns the next step, without I/O.
 //  3. act.go takes that step, mostly by asking the Deliverer or the Publisher.
+//  4. result.go reports the outcome, and tells the queue what the ref waits for.
 package keeper
 
 import (
@@ -18,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
@@ -114,6 +116,7 @@ type Keeper struct {
 	Desired   *desired.View
 	Refs      *refs.Table
 	Queue     *queue.Queue
+	Checks    *local.Checks
 	Node      Node
 	Registry  Registry
 	Content   Content
@@ -123,8 +126,8 @@ type Keeper struct {
 	Publisher Publisher
 	// RepairHolds delivers the held content of a ref again.
 	RepairHolds func(context.Context, catalog.Ref) error
-	// Failed reports that work on a key has failed so many times in a row, and is tried again after a wait.
-	Failed func(key queue.Key, err error, failures int, wait time.Duration)
+	// Failed reports that work on a key has failed, and is tried again after a wait.
+	Failed func(key queue.Key, f refs.Failure, wait time.Duration)
 	// ExplainDrift returns what a person can do about a tag that was changed here.
 	ExplainDrift func(ref catalog.Ref, shown string) *treev1.Trouble
 	Events       *telemetry.Events

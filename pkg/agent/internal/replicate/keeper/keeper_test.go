@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -61,9 +62,9 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 		s.must(err)
 		s.keeper = &Keeper{
 			Config: s.Config, Env: env.Real(), Desired: s.Desired, Refs: s.Refs, Queue: s.Queue, Events: s.Events,
-			Registry: s, History: s, Announced: s, Deliverer: s, Publisher: s, Logger: s.Logger,
+			Checks: local.NewChecks(), Registry: s, History: s, Announced: s, Deliverer: s, Publisher: s, Logger: s.Logger,
 			RepairHolds: func(context.Context, catalog.Ref) error { return s.did("holds") },
-			Failed:      func(_ queue.Key, _ error, _ int, wait time.Duration) { s.waits = append(s.waits, wait) },
+			Failed:      func(_ queue.Key, _ refs.Failure, wait time.Duration) { s.waits = append(s.waits, wait) },
 		}
 		s.apply(&catalogv1.Change{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e1"}}})
 		s.apply(&catalogv1.Change{Kind: &catalogv1.Change_SetSettings{SetSettings: &catalogv1.SetSettings{
@@ -197,7 +198,7 @@ func TestKeeper_DeliversNewRecord(t *testing.T) {
 func TestKeeper_SweepOnlyRequeues(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		rec := s.publish(imageB)
-		s.must(s.keeper.reconcileRef(t.Context(), web, queue.Swept))
+		s.must(s.keeper.reconcileTag(t.Context(), web, queue.Swept))
 		s.expect(0, "")
 		if p := s.Refs.Pending(web); p.GetRevision() != rec.GetRevision() {
 			t.Errorf("the ref is reported as %v", p)

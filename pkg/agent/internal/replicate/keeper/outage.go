@@ -2,6 +2,7 @@ package keeper
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // checkAgain is the time between two checks of a registry that does not answer, and the least between any two.
@@ -45,6 +47,9 @@ func (m *Monitor) Run(ctx context.Context) {
 		cancel()
 		if ctx.Err() != nil {
 			return
+		}
+		if errors.Is(err, registry.ErrTooMany) {
+			err = nil // it answers. The sweep after an outage would use up each new allowance.
 		}
 		m.SetRegistryError(err)
 		wait := local.CheckEvery

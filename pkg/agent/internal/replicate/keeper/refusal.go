@@ -34,7 +34,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 // refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
 // People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
 func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Duration {
-	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
+	ref := key.Ref()
 	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
 		return k.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
 	}
@@ -44,10 +44,10 @@ func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Durati
 	if push := k.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if time.Since(since.AsTime()) < freshAge || desired.HoldsContent(raw) && k.Refs.Pending(ref).GetState() == refs.Waiting {
+	if time.Since(since.AsTime()) < recentRecord || desired.HoldsContent(raw) && k.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
-	round := time.Duration(k.Queue.Waiting()) * queue.RefusalPause
+	round := time.Duration(k.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
 	return max(wait, k.Env.Between(round/2, round+round/2))
 }
 

@@ -26,7 +26,7 @@ func (p *Publisher) ExpectChange(k queue.Key, n Announcement, wait time.Duration
 func (p *Publisher) CheckAnnounced(ctx context.Context) {
 	p.Announced.Due.Serve(ctx, Checkers, func(k queue.Key) {
 		again := p.CheckChange(ctx, k)
-		p.Announced.Due.Done(k, 0)
+		p.Announced.Due.Finish(k, queue.Result{})
 		if again > 0 {
 			p.Announced.Due.Later(k, again)
 		}

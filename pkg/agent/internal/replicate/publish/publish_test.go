@@ -175,16 +175,14 @@ func TestPublishPush_UnderRollout(t *testing.T) {
 			},
 		}}})
 		before, image := s.record(), s.push(2)
-		s.must(s.publish(image, before))
+		if err := s.publish(image, before); !refs.WaitsFor(err, queue.RolloutEnd) {
+			t.Errorf("the push does not wait for the rollout: %v", err)
+		}
 		if rec := s.record(); rec.GetRevision() != before.GetRevision() {
 			t.Errorf("the push was published: %v", rec)
 		}
 		if p := s.Refs.ToDo(web); p.GetState() != refs.Held || p.GetDigest() != image.Digest || !s.Queue.Idle() {
 			t.Errorf("the report is %v, and the queue is idle: %v", p, s.Queue.Idle())
-		}
-		s.Refs.Unpark(refs.UntilRolloutEnds, func(catalog.Ref) bool { return true })
-		if s.Queue.Idle() {
-			t.Error("the end of the rollout does not queue the ref")
 		}
 	})
 }

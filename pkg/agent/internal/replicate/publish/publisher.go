@@ -42,13 +42,6 @@ type Deliverer interface {
 	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
 }
 
-// Queue has the refs that must be compared with their records.
-type Queue interface {
-	Add(queue.Key)
-	Later(queue.Key, time.Duration)
-	Failures(queue.Key) int
-}
-
 // Deps is what a Publisher needs.
 type Deps struct {
 	Config    *config.Config
@@ -61,7 +54,7 @@ type Deps struct {
 	Node      Node
 	History   History
 	Deliverer Deliverer
-	Queue     Queue
+	Queue     *queue.Queue
 	// Policies returns the faults of the current policies.
 	Policies   func() *faults.Policies
 	Promotions *desired.Promotions

@@ -48,14 +48,14 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ou
 		what = "deleted here"
 	}
 	why := fmt.Sprintf("%s; it is published when the rollout has ended: %v", what, err)
-	p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Shows: ours, Reason: why,
-		Cause: causes.UnderRollout(what), Pushed: true})
 	p.Events.Warning("UnderRollout", ref.String(), why)
-	p.Refs.Park(ref, refs.UntilRolloutEnds)
+	w := &refs.Wait{For: queue.RolloutEnd, Revision: rec.GetRevision(), Shows: ours, Reason: why, Cause: causes.UnderRollout(what)}
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
-		p.Queue.Later(queue.KeyOf(ref), time.Second)
+		w.After = time.Second
 	}
-	return nil
+	p.Refs.Await(ref, w) // before the push ends, so that no report shows the ref as synced
+	p.Refs.EndPublish(ref, ours)
+	return w
 }
 
 // NoteUnread reports what is unknown after headquarters' registry failed to show a tag: whether a push that

@@ -8,30 +8,25 @@ import "time"
 // defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
 const defaultBacklog = 2_000
 
-func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.timers) }
+func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.waits) }
 
 // Full reports whether the queue has as many keys as a backlog may add.
 func (q *Queue) Full() bool {
-	if q.InLine() >= q.Backlog {
-		return true
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.lenLocked() >= q.Backlog
 }
 
-// Admits reports whether a backlog may add the keys of another repository. Keys that fail must not hold up the rest. So
-// a queue that is full because of them admits one repository a second.
+// Admits reports whether a backlog may add the keys of another repository. Keys that fail, or that wait for a
+// rollout, must not delay the rest. So a queue that is full because of them admits one repository a second.
 func (q *Queue) Admits() bool {
-	if q.InLine() >= q.Backlog {
-		return false
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.lenLocked() < q.Backlog {
 		return true
 	}
-	if q.lenLocked()-len(q.failed) >= q.Backlog || time.Since(q.admitted) < time.Second {
+	stuck := max(0, len(q.failed)-q.count(Registry)) + q.count(Set|RolloutEnd)
+	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.admitted) < time.Second {
 		return false
 	}
 	q.admitted = time.Now()
@@ -55,7 +50,7 @@ func (q *Queue) Prompted() (keys []Key) {
 	for k, why := range q.again {
 		add(k, why)
 	}
-	for k, w := range q.timers {
+	for k, w := range q.waits {
 		add(k, w.why)
 	}
 	return keys

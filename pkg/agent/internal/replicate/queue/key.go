@@ -9,7 +9,10 @@ import (
 // KeyOf returns the key of a ref.
 func KeyOf(ref catalog.Ref) Key { return Key{Repository: ref.Repository, Tag: ref.Tag} }
 
+// Ref returns the ref of a key.
+func (k Key) Ref() catalog.Ref { return catalog.Ref{Repository: k.Repository, Tag: k.Tag} }
+
 // Reserve keeps the workers away from a ref until release is called. It first waits for a worker that has it.
 func (q *Queue) Reserve(ctx context.Context, ref catalog.Ref) (release func(), err error) {
-	return func() { q.Done(KeyOf(ref), 0) }, q.Take(ctx, KeyOf(ref))
+	return func() { q.Finish(KeyOf(ref), Result{}) }, q.Take(ctx, KeyOf(ref))
 }

@@ -37,11 +37,11 @@ func TestQueueHandsAKeyToOneWorkerAtATime(t *testing.T) {
 		take(t, q)
 		q.Add(k) // changed while it is processed
 		idle(t, q)
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		if got := take(t, q); got != k {
 			t.Fatalf("got %v", got)
 		}
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		idle(t, q)
 	})
 }
@@ -55,7 +55,7 @@ func TestQueueTakeIsAloneWithAKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		idle(t, q)
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		take(t, q) // the key is still queued
 		taken := make(chan error, 1)
 		go func() { taken <- q.Take(t.Context(), k) }()
@@ -65,7 +65,7 @@ func TestQueueTakeIsAloneWithAKey(t *testing.T) {
 			t.Fatal("taken while a worker has it")
 		default:
 		}
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		if err := <-taken; err != nil {
 			t.Fatal(err)
 		}
@@ -76,9 +76,9 @@ func TestQueueTakeIsAloneWithAKey(t *testing.T) {
 		if err := q.Take(ctx, k); err == nil {
 			t.Fatal("taken twice")
 		}
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		take(t, q)
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		idle(t, q)
 	})
 }
@@ -89,7 +89,7 @@ func TestQueueBringsFailuresBackAndAnEventEndsTheWait(t *testing.T) {
 		k := Key{Repository: "a", Tag: "1"}
 		q.Add(k)
 		take(t, q)
-		q.Done(k, time.Minute)
+		q.Finish(k, Retry(time.Minute))
 		idle(t, q)
 		if n := q.Failures(k); n != 1 {
 			t.Errorf("%d failures", n)
@@ -99,10 +99,10 @@ func TestQueueBringsFailuresBackAndAnEventEndsTheWait(t *testing.T) {
 		if waited := time.Since(begin); waited < 59*time.Second || waited > time.Minute {
 			t.Errorf("waited %s", waited)
 		}
-		q.Done(k, time.Hour)
+		q.Finish(k, Retry(time.Hour))
 		q.Add(k)
 		take(t, q)
-		q.Done(k, 0)
+		q.Finish(k, Result{})
 		if n := q.Failures(k); n != 0 {
 			t.Errorf("%d failures after a success", n)
 		}
@@ -119,10 +119,10 @@ func TestQueueRenewEndsAWaitAndForgetsFailures(t *testing.T) {
 		q.Add(k)
 		for range 8 {
 			take(t, q)
-			q.Done(k, time.Millisecond)
+			q.Finish(k, Retry(time.Millisecond))
 		}
 		take(t, q)
-		q.Postpone(k, time.Hour)
+		q.Finish(k, Result{Wait: Timeout, After: time.Hour, Failed: true})
 		begin := time.Now()
 		q.Renew(k)
 		if take(t, q); time.Since(begin) > 0 {
@@ -132,7 +132,7 @@ func TestQueueRenewEndsAWaitAndForgetsFailures(t *testing.T) {
 			t.Errorf("%d failures are remembered", n)
 		}
 		q.Renew(k) // while it is processed
-		q.Done(k, time.Hour)
+		q.Finish(k, Retry(time.Hour))
 		if take(t, q); time.Since(begin) > 0 {
 			t.Errorf("the second time after %v", time.Since(begin))
 		}
@@ -147,10 +147,10 @@ func TestQueueHurryEndsWaitsThatNobodyAskedFor(t *testing.T) {
 			q.Add(k)
 			take(t, q)
 		}
-		q.Done(failing, time.Hour)
-		q.Postpone(asked, time.Hour)
+		q.Finish(failing, Retry(time.Hour))
+		q.Finish(asked, Result{Wait: Timeout, After: time.Hour, Failed: true})
 		q.Add(working)
-		q.Done(working, time.Hour) // tried again at once, since it was added meanwhile
+		q.Finish(working, Retry(time.Hour)) // tried again at once, since it was added meanwhile
 		take(t, q)
 		idle(t, q)
 		begin := time.Now()
@@ -161,8 +161,8 @@ func TestQueueHurryEndsWaitsThatNobodyAskedFor(t *testing.T) {
 		if a, b := q.Failures(failing), q.Failures(working); a != 0 || b != 0 {
 			t.Errorf("%d and %d failures: waits would be long from the start", a, b)
 		}
-		q.Done(failing, 0)
-		q.Done(working, 0)
+		q.Finish(failing, Result{})
+		q.Finish(working, Result{})
 		if got := take(t, q); got != asked || time.Since(begin) < 50*time.Minute {
 			t.Fatalf("got %v after %s, before the time that the registry asked for", got, time.Since(begin))
 		}
@@ -205,7 +205,7 @@ func TestQueueKeepsWorkersForOtherRepositories(t *testing.T) {
 				t.Fatalf("%v was handed out twice", k)
 			}
 			seen[k] = true
-			q.Done(k, 0)
+			q.Finish(k, Result{})
 			if len(seen)+len(taken) < tags {
 				taken = append(taken, take(t, q))
 			}
@@ -237,7 +237,7 @@ func TestQueueHandsOutWhatWasPromptedBeforeWhatWasSwept(t *testing.T) {
 		if k := take(t, q); k != ref(100) {
 			t.Fatalf("%v was handed out", k)
 		}
-		q.Done(ref(2), 0) // it is prompted now
+		q.Finish(ref(2), Result{}) // it is prompted now
 		if k := take(t, q); k != ref(2) || q.Cause(k) != Prompted {
 			t.Fatalf("%v was handed out for cause %d", k, q.Cause(k))
 		}
@@ -246,9 +246,9 @@ func TestQueueHandsOutWhatWasPromptedBeforeWhatWasSwept(t *testing.T) {
 			if i == 2 {
 				continue
 			}
-			q.Done(ref(i), 0)
+			q.Finish(ref(i), Result{})
 		}
-		for range sweepWorkers - 1 { // 8 and those from 10 on; 9 went by the other line
+		for range sweepWorkers - 1 { // 8 and those from 10 on; 9 went by the other lane
 			k := take(t, q)
 			if seen[k] || k == ref(9) {
 				t.Fatalf("%v was handed out twice", k)
@@ -277,13 +277,13 @@ func TestQueueHandsOutOldTagsLast(t *testing.T) {
 			if q.Cause(k) != SweptOld {
 				first++
 			}
-			q.Done(k, 0)
+			q.Finish(k, Result{})
 		}
 		if first != each-each/oldEvery {
 			t.Errorf("%d of the first %d keys were published ones", first, each)
 		}
 		for range each {
-			q.Done(take(t, q), 0)
+			q.Finish(take(t, q), Result{})
 		}
 		idle(t, q)
 	})
@@ -296,7 +296,7 @@ func TestQueueSweepLeavesAFailureToItsWait(t *testing.T) {
 		q.AddFor(k, Swept)
 		take(t, q)
 		begin := time.Now()
-		q.Done(k, time.Minute)
+		q.Finish(k, Retry(time.Minute))
 		q.AddFor(k, SweptWhole)
 		idle(t, q)
 		if take(t, q); time.Since(begin) < time.Minute || q.Cause(k) != SweptWhole {
@@ -318,7 +318,7 @@ func TestServe(t *testing.T) {
 		began, handled := time.Now(), make(chan Key, 7)
 		q.Serve(ctx, 3, func(k Key) {
 			time.Sleep(time.Minute)
-			q.Done(k, 0)
+			q.Finish(k, Result{})
 			handled <- k
 		})
 		if took := time.Since(began); len(handled) != 6 || took != 2*time.Minute {

@@ -46,7 +46,7 @@ func (l *Local) Has(_ context.Context, req transfer.Request) (bool, error) {
 }
 
 // Open implements Source. It finds nothing, because a delivery mounts the blobs that the registry has.
-func (l *Local) Open(context.Context, transfer.Request) (Blob, error) {
+func (l *Local) Open(context.Context, transfer.Request, func() error) (Blob, error) {
 	return nil, transfer.ErrNotFound
 }
 

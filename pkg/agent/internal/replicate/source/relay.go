@@ -35,7 +35,8 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	if srv.Local.Registry == nil || !srv.Desired.Keeps(ref) {
 		return false
 	}
-	if s := srv.Local.Checks.State(); s.Err != nil && time.Since(s.Since) > maxOutage {
+	s := srv.Local.Checks.State()
+	if s.Err != nil && time.Since(s.Since) > maxOutage {
 		return false
 	}
 	p := srv.Refs.Pending(ref)
@@ -45,7 +46,7 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	}
 	switch p.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:
-		return !p.GetRefused() || p.GetAttempts() < maxRefusals
+		return !p.GetRefused() || p.GetAttempts() < maxRefusals && (s.Err != nil || !srv.Refs.IsBlocked(ref))
 	}
 	return false
 }

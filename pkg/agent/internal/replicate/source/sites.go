@@ -10,9 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -57,10 +55,10 @@ func (x *Sites) Has(ctx context.Context, req transfer.Request) (bool, error) {
 	return x.FindForeign(ctx, req.Purpose(), req.Digest)
 }
 
-// Open implements Source. This is where a delivery begins to wait for the link, so it needs a place.
-func (x *Sites) Open(ctx context.Context, req transfer.Request) (Blob, error) {
-	if r := x.rank(req); !queue.ClaimPlace(ctx, r.Priority, max(r.Left, req.Size)) {
-		return nil, causes.ErrNoPlace
+// Open implements Source.
+func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error) {
+	if err := acquire(); err != nil {
+		return nil, err
 	}
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {

@@ -22,8 +22,9 @@ type Source interface {
 	Manifest(ctx context.Context, req transfer.Request) (Manifest, error)
 	// Has reports whether the source has a foreign layer. After an error that is not known.
 	Has(ctx context.Context, req transfer.Request) (bool, error)
-	// Open starts to read a blob. The error, or that of the blob's Wait, may be a *TooLargeError.
-	Open(ctx context.Context, req transfer.Request) (Blob, error)
+	// Open starts to read a blob. The error, or that of the blob's Wait, may be a *TooLargeError. A source that
+	// needs the link first calls acquire, and returns its error.
+	Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error)
 }
 
 // Manifest is a manifest from a source.
@@ -71,8 +72,8 @@ func (c Chain) Manifest(ctx context.Context, req transfer.Request) (Manifest, er
 }
 
 // Open implements Source.
-func (c Chain) Open(ctx context.Context, req transfer.Request) (Blob, error) {
-	return first(c, func(s Source) (Blob, error) { return s.Open(ctx, req) })
+func (c Chain) Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error) {
+	return first(c, func(s Source) (Blob, error) { return s.Open(ctx, req, acquire) })
 }
 
 // Has implements Source. A layer is missing only if every source says so.

@@ -22,7 +22,7 @@ func (s named) Manifest(context.Context, transfer.Request) (m Manifest, err erro
 	return m, s.err
 }
 
-func (s named) Open(context.Context, transfer.Request) (Blob, error) {
+func (s named) Open(context.Context, transfer.Request, func() error) (Blob, error) {
 	*s.asked += s.name
 	return s, s.err
 }
@@ -67,7 +67,7 @@ func TestChain(t *testing.T) {
 			}
 			m, err := chain.Manifest(t.Context(), transfer.Request{})
 			check("Manifest", err != nil || string(m.Content) == tt.from, err, tt.err)
-			blob, err := chain.Open(t.Context(), transfer.Request{})
+			blob, err := chain.Open(t.Context(), transfer.Request{}, nil)
 			check("Open", err != nil || blob.(named).name == tt.from, err, tt.err)
 			has, err := chain.Has(t.Context(), transfer.Request{})
 			check("Has", has == (tt.from != ""), err, tt.hasErr)

@@ -59,7 +59,7 @@ type Purger struct {
 	Registry *local.Registry // nil at a witness
 	Store    naming.Store
 	Refs     *refs.Table
-	Queue    refs.Queue
+	Queue    *queue.Queue
 	// Underway adds the digests that deliveries in progress put into a repository.
 	Underway  func(repo string, digests map[string]bool)
 	Explainer *causes.Explainer

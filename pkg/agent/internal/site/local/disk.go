@@ -1,9 +1,16 @@
 package local
 
 import (
+	"errors"
+	"fmt"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // diskSteps is in how many steps free space is reported. Else each line of a log would cause a report, which crosses
@@ -32,4 +39,21 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 func inSteps(free, total int64) int64 {
 	step := max(total/diskSteps, 1)
 	return free / step * step
+}
+
+// WithFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
+// no more than status 500.
+func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
+	var re *registry.Error
+	if cfg.Type != "embedded" || !errors.As(err, &re) || re.Status < 500 {
+		return err
+	}
+	left, ok := FreeSpace(e, cfg.Data)
+	if !ok {
+		return err
+	}
+	if left >= MinFreeSpace {
+		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
+	}
+	return &causes.DiskFullError{Err: err, Left: left}
 }

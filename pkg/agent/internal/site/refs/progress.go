@@ -11,7 +11,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -20,51 +19,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// The states of a ref that is not synced, as the text in its report. A synced ref has no report.
-const (
-	Waiting     = string(states.Waiting)
-	Delivering  = string(states.Delivering)
-	Failed      = string(states.Failed)
-	Held        = string(states.Held)
-	Drifted     = string(states.Drifted)
-	Accepted    = string(states.Accepted)
-	Unpublished = string(states.Unpublished)
-)
-
-// isLeft reports whether a state means that the tag is left as it is on purpose.
-func isLeft(state string) bool { return state == Held || state == Drifted || state == Accepted }
-
-// report replaces the report of a ref by a changed copy. A synced ref starts as Waiting.
-func (t *Table) report(ref catalog.Ref, change func(*treev1.PendingRef)) {
-	t.edit(ref, func(e *entry) { e.pending = t.changed(ref, e.pending, change) })
-}
-
-// amend is report for a ref that is pending. It leaves a synced ref alone.
-func (t *Table) amend(ref catalog.Ref, change func(*treev1.PendingRef)) {
-	t.edit(ref, func(e *entry) {
-		if e.pending != nil {
-			e.pending = t.changed(ref, e.pending, change)
-		}
-	})
-}
-
-func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
-	p := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
-	if old == nil {
-		p.Since = timestamppb.Now()
-	} else { // proto.Clone is too slow for each message of a transfer
-		p.Revision, p.State, p.Digest, p.Reason = old.Revision, old.State, old.Digest, old.Reason
-		p.Since, p.BytesLeft, p.NextAttempt, p.Attempts = old.Since, old.BytesLeft, old.NextAttempt, old.Attempts
-		p.Trouble, p.Refused, p.Pushed, p.Ahead = old.Trouble, old.Refused, old.Pushed, old.Ahead
-	}
-	change(p)
-	return p
-}
-
 // Want makes a ref pending for a new record. An earlier failure stays listed until the next attempt. If the tag
 // was left as it is for an earlier record, that is decided again for this one.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
-	t.report(ref, func(p *treev1.PendingRef) {
+	t.apply(ref, want, func(p *treev1.PendingRef) {
 		if (isLeft(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
 			p.State, p.Reason, p.Trouble = Waiting, "", nil // the content of the new record may not be here
 			p.Attempts, p.NextAttempt, p.Refused = 0, nil, false
@@ -75,67 +33,40 @@ func (t *Table) Want(ref catalog.Ref, revision uint64) {
 
 // Lack makes a ref pending because the registry does not show its record, although that is not new.
 func (t *Table) Lack(ref catalog.Ref, revision uint64) {
-	t.report(ref, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, revision) })
-}
-
-// Wait moves a ref to Waiting, until other refs of its rollout can move too.
-func (t *Table) Wait(ref catalog.Ref, revision uint64, reason string) {
-	defer t.stepAside(ref)
-	t.report(ref, func(p *treev1.PendingRef) {
-		p.Revision, p.State, p.Reason, p.BytesLeft, p.NextAttempt = revision, Waiting, reason, 0, nil
-		p.Trouble = causes.MovesTogether()
-	})
+	t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, revision) })
 }
 
 // Begin moves a ref whose tag shows a digest to Delivering. The reason of the last failure stays until the
 // attempt ends. The reason why the tag was left as it is goes.
 func (t *Table) Begin(ref catalog.Ref, revision uint64, shows string) {
-	t.report(ref, func(p *treev1.PendingRef) {
-		if p.State != Failed && causes.IsPullRule(p.Trouble) && p.Revision == revision {
-			return // it only asks again
-		}
+	if p := t.Pending(ref); p.GetState() != Failed && causes.IsPullRule(p.GetTrouble()) && p.GetRevision() == revision {
+		return // it only asks again
+	}
+	t.apply(ref, deliver, func(p *treev1.PendingRef) {
 		if p.Attempts == 0 && p.State != Delivering {
 			p.Reason, p.Trouble = "", nil
 		}
-		p.Revision, p.State, p.Digest, p.NextAttempt, p.Ahead = revision, Delivering, shows, nil, false
+		p.Revision, p.Digest, p.NextAttempt, p.Ahead = revision, shows, nil, false
 	})
 }
 
 // BeginAhead is Begin for content that is delivered before its tag may move, for a reason.
 func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows, reason string) {
-	t.report(ref, func(p *treev1.PendingRef) {
-		p.Revision, p.State, p.Digest = revision, Delivering, shows
+	t.apply(ref, deliver, func(p *treev1.PendingRef) {
+		p.Revision, p.Digest = revision, shows
 		p.Reason, p.Trouble, p.NextAttempt, p.Ahead = reason, nil, nil, true
-	})
-}
-
-// AwaitPlace moves a ref back to Waiting, because other deliveries use the link. Its bytes that are left stay known.
-func (t *Table) AwaitPlace(ref catalog.Ref) {
-	t.amend(ref, func(p *treev1.PendingRef) {
-		if p.State == Delivering {
-			p.State, p.Reason = Waiting, cmp.Or(p.Reason, causes.ErrNoPlace.Error())
-		}
-	})
-}
-
-// AwaitLink moves a ref back to Waiting, because a link is stopped. It keeps its bytes that are left, and stays in line.
-func (t *Table) AwaitLink(ref catalog.Ref, why *treev1.Trouble) {
-	t.amend(ref, func(p *treev1.PendingRef) {
-		if p.State == Delivering {
-			p.State, p.Reason, p.Trouble, p.Attempts = Waiting, why.GetSummary(), why, 0
-		}
 	})
 }
 
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
-	t.amend(ref, func(p *treev1.PendingRef) { p.BytesLeft = n })
+	t.apply(ref, amend, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }
 
 // ClearRefused notes that the registry accepts content of a ref again.
 func (t *Table) ClearRefused(ref catalog.Ref) {
 	if t.Pending(ref).GetRefused() {
-		t.amend(ref, func(p *treev1.PendingRef) { p.Refused = false })
+		t.apply(ref, amend, func(p *treev1.PendingRef) { p.Refused = false })
 	}
 }
 
@@ -145,12 +76,12 @@ type Failure struct {
 	Cause    *treev1.Trouble
 	Attempts int // in a row
 	Next     time.Time
+	For      queue.Event // Registry or Space; else the failure is the ref's own
 }
 
 // Fail moves a pending ref to Failed, and notes the failure for its unpublished push. If only a referrer is
 // missing, the image is as it should be.
 func (t *Table) Fail(ref catalog.Ref, f Failure) {
-	defer t.stepAside(ref)
 	describe := func(p *treev1.PendingRef) {
 		p.Reason, p.Trouble = wording.Error(f.Err), f.Cause
 		p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
@@ -158,17 +89,18 @@ func (t *Table) Fail(ref catalog.Ref, f Failure) {
 	t.edit(ref, func(e *entry) { e.push = e.push.with(describe) })
 	if out := new(causes.LeftOutError); errors.As(f.Err, &out) {
 		t.Done(ref, out.Revision)
+		t.edit(ref, func(e *entry) { e.aside = true })
 		return
 	}
-	t.amend(ref, func(p *treev1.PendingRef) {
+	t.apply(ref, waits[cmp.Or(f.For, queue.Recovery)], func(p *treev1.PendingRef) {
 		describe(p)
-		p.State, p.Refused = Failed, errors.As(f.Err, new(*registry.Error))
+		p.Refused = errors.As(f.Err, new(*registry.Error))
 	})
 }
 
 // Advise replaces the advice of a ref that is pending for a cause.
 func (t *Table) Advise(ref catalog.Ref, cause, fix string) {
-	t.amend(ref, func(p *treev1.PendingRef) {
+	t.apply(ref, amend, func(p *treev1.PendingRef) {
 		if causes.Exact(p.GetTrouble()) == cause {
 			p.Trouble = proto.CloneOf(p.GetTrouble())
 			p.Trouble.Mend = fix
@@ -182,14 +114,13 @@ type Difference struct {
 	Shows  string // the digest of the tag; empty: it does not exist
 	Reason string
 	Cause  *treev1.Trouble
-	Pushed bool // the tag was changed here during a rollout
 }
 
 // Leave moves a ref to the state of a difference from a revision.
 func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
-	t.report(ref, func(p *treev1.PendingRef) {
-		p.Revision, p.State, p.Digest, p.Reason, p.Trouble = revision, d.State, d.Shows, d.Reason, d.Cause
-		p.BytesLeft, p.Attempts, p.NextAttempt, p.Refused, p.Pushed = 0, 0, nil, false, d.Pushed
+	t.apply(ref, transition{from: isAny, to: d.State}, func(p *treev1.PendingRef) {
+		p.Revision, p.Digest, p.Reason, p.Trouble = revision, d.Shows, d.Reason, d.Cause
+		p.BytesLeft, p.Attempts, p.NextAttempt, p.Refused, p.Pushed = 0, 0, nil, false, false
 	})
 }
 
@@ -204,7 +135,7 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	}
 	shows, current := catalog.TagDigest(rec), raw.GetRevision() == revision
 	if shows != "" && t.Unserved(ref) == shows {
-		t.report(ref, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
+		t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
 		return
 	}
 	if reason := desired.HeldReason(raw, rec); staged && current && reason != "" {
@@ -245,36 +176,6 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 			e.pending, e.ahead, e.lacking, e.standby, e.dispute = nil, 0, nil, nil, nil
 		}
 	})
-}
-
-// Parked is a set of events for which a ref waits outside of the queue.
-type Parked uint8
-
-// The events.
-const (
-	// UntilThaw is any change of the freezes.
-	UntilThaw Parked = 1 << iota
-	// UntilRolloutEnds is the end of the ref's rollout.
-	UntilRolloutEnds
-	// untilFirst is when the ref is the first of its repository in the line.
-	untilFirst
-)
-
-// Park lets a ref wait for an event.
-func (t *Table) Park(ref catalog.Ref, until Parked) {
-	t.edit(ref, func(e *entry) { e.parked |= until })
-}
-
-// Unpark queues the refs that wait for an event, and for which it has happened.
-func (t *Table) Unpark(event Parked, happened func(catalog.Ref) bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for ref := range t.parked[event] {
-		if happened(ref) {
-			t.editLocked(ref, func(e *entry) { e.parked &^= event })
-			t.deps.Queue.Add(queue.KeyOf(ref))
-		}
-	}
 }
 
 // Reach notes that every record up to a revision is either delivered or pending, among those that the group

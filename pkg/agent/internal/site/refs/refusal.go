@@ -91,7 +91,6 @@ func (t *Table) loadUnserved() error {
 // Refuse is Fail for a pull that a rule of the registry refuses. With waits, the ref has not failed. Neither has one that
 // waits for a wave, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
-	defer t.stepAside(ref)
 	raw, rec := t.deps.Desired.Record(ref)
 	forWave := desired.HeldReason(raw, rec) != "" && causes.Held(raw).GetCause() == causes.CauseWave
 	state := Failed
@@ -102,11 +101,11 @@ func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 		state = Waiting
 	}
 	st, err := t.Stored(ref)
-	t.amend(ref, func(p *treev1.PendingRef) {
+	t.apply(ref, transition{from: isPending, to: state, skipped: true}, func(p *treev1.PendingRef) {
 		if err == nil {
 			p.Digest = st.Base
 		}
-		p.State, p.Reason, p.Trouble, p.Refused = state, f.Cause.GetSummary(), f.Cause, state == Failed
+		p.Reason, p.Trouble, p.Refused = f.Cause.GetSummary(), f.Cause, state == Failed
 		if p.BytesLeft, p.Attempts, p.NextAttempt, p.Ahead = 0, 0, nil, false; state == Failed {
 			p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
 // running is a delivery in progress. If it is ended, the spool keeps its pieces.
@@ -64,7 +65,7 @@ func (t *Table) Unkeep(ref catalog.Ref) {
 	}
 }
 
-// Interrupt makes the delivery of a ref begin again, whether it is running or waits for a place.
+// Interrupt makes the delivery of a ref begin again, whether it is running or waits for a permit.
 func (t *Table) Interrupt(ref catalog.Ref) {
 	t.edit(ref, (*entry).interrupt)
 	t.deps.Queue.Add(queue.KeyOf(ref))
@@ -84,17 +85,15 @@ func (t *Table) Supersede(raw *catalogv1.Record) {
 	}
 }
 
-// supersedes is false for the next push of the same priority. Under steady pushes a slow site would otherwise never
-// show anything.
 func (t *Table) supersedes(raw *catalogv1.Record, r *running) bool {
 	next := catalog.TagDigest(t.deps.Desired.Project(raw))
-	if next == catalog.TagDigest(t.deps.Desired.Project(r.raw)) {
-		return r.ahead != "" && !desired.HasContent(raw, r.ahead)
-	}
 	p, _ := t.Priority(catalog.RefOf(raw))
-	return r.ahead != "" || p > r.priority || p == transferv1.Priority_PRIORITY_URGENT ||
-		next == "" || desired.HasContent(r.raw, next) || // a deletion, a rollback or a wave
-		t.shows(raw.GetRepository(), next)
+	return reconcile.Successor{
+		SameImage: next == catalog.TagDigest(t.deps.Desired.Project(r.raw)),
+		Ahead:     r.ahead != "", StillNeeded: desired.HasContent(raw, r.ahead),
+		Outranks:   p > r.priority || p == transferv1.Priority_PRIORITY_URGENT,
+		NoNewImage: next == "" || desired.HasContent(r.raw, next) || t.shows(raw.GetRepository(), next),
+	}.Interrupts()
 }
 
 // shows reports whether this site has delivered an image to some tag of a repository.

@@ -3,9 +3,6 @@ package refs
 import (
 	"time"
 
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -24,10 +21,10 @@ type standby struct {
 	took     bool      // this site has taken over
 }
 
-// StandBy reports whether this site leaves a revision to another member, and moves a pending ref to Waiting if
-// so. It calls progress to learn how far that member is, at most once in takeOverAfter. If that has not changed,
+// LeavesTo reports whether this site leaves a revision to another member.
+// It calls progress to learn how far that member is, at most once in takeOverAfter. If that has not changed,
 // this site takes over, until there is another revision or another member that delivers.
-func (t *Table) StandBy(ref catalog.Ref, revision uint64, who string, progress func() string) bool {
+func (t *Table) LeavesTo(ref catalog.Ref, revision uint64, who string, progress func() string) bool {
 	s := standby{revision: revision, who: who, movedAt: time.Now()}
 	if last := t.get(ref).standby; last != nil && last.revision == revision && last.who == who {
 		s = *last
@@ -37,12 +34,5 @@ func (t *Table) StandBy(ref catalog.Ref, revision uint64, who string, progress f
 		s.took, s.progress, s.movedAt = now == "" || now == s.progress, now, time.Now()
 	}
 	t.edit(ref, func(e *entry) { e.standby = &s })
-	if !s.took {
-		t.stepAside(ref)
-		why := causes.SharedStorage(who)
-		t.amend(ref, func(p *treev1.PendingRef) {
-			p.State, p.Reason, p.NextAttempt, p.Trouble = Waiting, why.GetSummary(), nil, why
-		})
-	}
 	return !s.took
 }

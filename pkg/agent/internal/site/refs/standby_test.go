@@ -28,7 +28,7 @@ func TestStandBy(t *testing.T) {
 			{0, 2, "gd-b", "", true},
 		} {
 			time.Sleep(step.after)
-			if got := f.StandBy(v1, step.revision, step.who, func() string { return step.progress }); got != step.waits {
+			if got := f.LeavesTo(v1, step.revision, step.who, func() string { return step.progress }); got != step.waits {
 				t.Errorf("step %d: it stands by: %t", i, got)
 			}
 		}

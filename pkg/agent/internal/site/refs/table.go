@@ -2,7 +2,7 @@
 // the transitions of a Table. pkg/agent/DESIGN.md shows the states.
 //
 // An entry has a stored part and a part in memory. The stored part says what this site did last with the tag
-// (stored.go, old.go). The part in memory says what is still to do (progress.go, unpublished.go), and has notes
+// (stored.go, old.go). The part in memory says what is still to do (states.go, unpublished.go), and has notes
 // that save work or time. After a restart it is built again from the catalog, the registry and the stored part.
 // Only a repair (content.go) and a refusal (refusal.go) are in both.
 //
@@ -43,19 +43,13 @@ type Store interface {
 	PutValue(key string, value []byte) error
 }
 
-// Queue takes the refs that a transition leaves with work to do.
-type Queue interface {
-	Add(queue.Key)
-	Later(queue.Key, time.Duration)
-}
-
 // Deps is what a Table needs.
 type Deps struct {
 	Site    string
 	Store   Store
 	Desired *desired.View
 	Names   *rename.Map // nil if the registry uses the names of the catalog
-	Queue   Queue
+	Queue   *queue.Queue
 	Report  wait.Notifier // set when the site has something new to report
 	Env     *env.Env      // its clock limits the times of pushes
 }
@@ -74,8 +68,7 @@ type Table struct {
 	entries map[catalog.Ref]*entry // without those that are empty
 	// Indexes of the entries. edit keeps them up to date.
 	pending pendingRefs
-	pushes  map[catalog.Ref]*entry          // those with an unpublished push
-	parked  map[Parked]map[catalog.Ref]bool // by event, except untilFirst
+	pushes  map[catalog.Ref]*entry // those with an unpublished push
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
 
@@ -88,17 +81,18 @@ type Table struct {
 	received *catalogv1.Scope // see Covers
 	beyond   *treev1.Deferred // see Deferred
 	deferred deferred
+
+	shortages map[string]Shortage // by scope: see space.go
 }
 
 // entry is the part of a ref's state that is in memory. Most refs have none.
 type entry struct {
 	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
 	push    *unpublished       // a change in this registry that the catalog lacks
-	parked  Parked
-	inLine  *place   // in the line, or nil
-	aside   bool     // it has left the line, although it is pending
-	running *running // the delivery in progress
-	putting bool     // it puts the tag just now
+	inLine  *place             // in the line, or nil
+	aside   bool               // it has left the line, although it is pending
+	running *running           // the delivery in progress
+	putting bool               // it puts the tag just now
 
 	ahead    uint64 // the revision whose content is all here, whatever the tag shows
 	repair   uint64 // the number of the last loss that is not repaired
@@ -122,7 +116,7 @@ func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), line: newLine(), opened: time.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
-		parked: map[Parked]map[catalog.Ref]bool{UntilThaw: {}, UntilRolloutEnds: {}},
+		shortages: map[string]Shortage{},
 	}
 	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
 		notes, _ := simplelru.NewLRU(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
@@ -185,8 +179,11 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	index(t.entries, ref, e, *e != entry{})
 	index(t.pushes, ref, e, e.push != nil)
-	for event, parked := range t.parked {
-		index(parked, ref, true, e.parked&event != 0)
+	if was.pending != nil && e.pending == nil { // another worker may have done it
+		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
+	}
+	if was.pending.GetRefused() && !e.pending.GetRefused() {
+		t.endShortage(ref)
 	}
 	if e.pending != was.pending || e.push != was.push {
 		t.pending.replace(ref, was.pending, e.pending)

@@ -1,9 +1,14 @@
 package refs
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"go/token"
 	"net/http"
+	"os"
+	"regexp"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -118,6 +123,7 @@ func TestTable_Transitions(t *testing.T) {
 		{"the same record again", func() { f.Want(v1, 1) }, Accepted, true},
 		{"a delivery drops that reason", func() { f.Begin(v1, 1, "") }, Delivering, false},
 		{"a freeze", func() { f.Leave(v1, 1, Difference{State: Held, Reason: "frozen"}) }, Held, true},
+		{"a held tag does not wait for the link", func() { f.Await(v1, &Wait{For: queue.Link, Reason: "stopped"}) }, Held, true},
 		{"a new record is decided again", func() { f.Want(v1, 3) }, Waiting, false},
 		{"the old record ends nothing", func() { f.Done(v1, 1) }, Waiting, false},
 		{"the new one does", func() { f.Done(v1, 3) }, "", false},
@@ -212,17 +218,27 @@ func TestTable_NotesAreBounded(t *testing.T) {
 	}
 }
 
-func TestTable_Park(t *testing.T) {
+// TestWaits: the table in the design has the events of the queue in their order, each with the state that a ref gets.
+func TestWaits(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.Park(v1, UntilThaw)
-	f.Park(v2, UntilRolloutEnds)
-	if f.Unpark(UntilRolloutEnds, func(ref catalog.Ref) bool { return ref != v2 }); !f.queue.Idle() {
-		t.Fatal("a ref was queued before its event")
+	find := func(file, pattern string) [][]string {
+		text, err := os.ReadFile(file)
+		f.must(err)
+		return regexp.MustCompile(pattern).FindAllStringSubmatch(string(text), -1)
 	}
-	f.Unpark(UntilThaw, func(catalog.Ref) bool { return true })
-	if key, _ := f.queue.Next(t.Context()); key != queue.KeyOf(v1) || len(f.entries) != 1 {
-		t.Errorf("%v was queued, and %d entries are left", key, len(f.entries))
+	events := find("../../replicate/queue/wait.go", `(?m)^\t(\w+)(?: Event = 1 << iota)?$`)
+	events = slices.DeleteFunc(events, func(m []string) bool { return !token.IsExported(m[1]) })
+	rows := find("../../../DESIGN.md", "(?m)^\\| `([A-Z]\\w+)` \\| (?:`(\\w+)`|unchanged) ")
+	if len(rows) != len(events) || len(waits) != len(events) {
+		t.Fatalf("%d events have %d transitions and %d rows in pkg/agent/DESIGN.md", len(events), len(waits), len(rows))
+	}
+	for i, row := range rows {
+		f.Begin(v1, 1, "")
+		f.Await(v1, &Wait{For: 1 << i, Reason: "it waits"})
+		if got := f.Pending(v1).GetState(); row[1] != events[i][1] || got != cmp.Or(row[2], Delivering) {
+			t.Errorf("%s makes a ref %s, but its row begins with %s", events[i][1], got, row[0])
+		}
 	}
 }
 

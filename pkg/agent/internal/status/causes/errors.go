@@ -26,11 +26,8 @@ var (
 	// ErrBehind means that the catalog of this member is out of date, so the root rejects what it proposes.
 	ErrBehind = errors.New("this site's catalog is behind, because its raft log can't be written")
 
-	// ErrInLine means that the content of a tag is here, and that the tag waits for older ones.
-	ErrInLine = errors.New("older tags are put first")
-
-	// ErrNoPlace means that a delivery needs the link, and that enough others wait for it already.
-	ErrNoPlace = errors.New("other images are fetched first")
+	// ErrWaits means that a step has not failed, but waits for an event: see refs.Wait.
+	ErrWaits = errors.New("it waits")
 
 	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.
 	ErrChanged = errors.New("changed meanwhile")

@@ -7,10 +7,10 @@ import (
 	"github.com/tidwall/btree"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
 // Retention rules keep what was pushed last, so a site puts the tags of a repository oldest first. The releases
@@ -18,8 +18,6 @@ import (
 // A release that has failed, or that waits for anything but the link, is not in the line.
 
 const (
-	// freshWait is how long a fresh push waits for other fresh pushes. It does not wait for a backlog.
-	freshWait = 10 * time.Second
 	// freshArrival is how soon after its publication the record of a fresh push reaches a site.
 	freshArrival = 30 * time.Second
 	// freshAge is how old an image that a user publishes may be, if it is to count as a fresh push.
@@ -47,13 +45,6 @@ func newLine() *btree.BTreeG[*place] {
 	}, btree.Options{NoLocks: true})
 }
 
-// InLine returns the number of refs in the line.
-func (t *Table) InLine() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.line.Len()
-}
-
 // firstFrom returns the oldest release of a repository in the line. If it has none, that is the one of the next
 // repository, or nil.
 func (t *Table) firstFrom(repo string) (first *place) {
@@ -68,7 +59,7 @@ func (t *Table) firstFrom(repo string) (first *place) {
 func (t *Table) updateLine(ref catalog.Ref, e *entry) {
 	p, was := e.pending, e.inLine
 	if p == nil {
-		e.aside, e.parked = false, e.parked&^untilFirst
+		e.aside = false
 	}
 	switch {
 	case p == nil || e.aside || p.GetAhead() || isLeft(p.GetState()) || !catalog.IsRelease(ref.Tag):
@@ -96,45 +87,32 @@ func (t *Table) updateLine(ref catalog.Ref, e *entry) {
 // wakeFirst queues the first of a repository in the line, if it waits for that.
 func (t *Table) wakeFirst(repo string) {
 	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.receiving {
-		if e := t.entries[first.ref()]; e != nil && e.parked&untilFirst != 0 {
-			e.parked &^= untilFirst // it is still pending, so no index changes
-			t.deps.Queue.Add(queue.KeyOf(first.ref()))
-		}
+		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
 	}
 }
 
-// WaitInLine reports whether the tag of a ref, whose content is here, must wait for an older one. Then the ref
-// is Waiting, and comes back into the queue by itself. again means that the registry had the image before.
-func (t *Table) WaitInLine(ref catalog.Ref, again bool) (waits bool) {
+// CheckOrder returns a *Wait if the tag of a ref, whose content is here, must wait for an older one. again means that the
+// registry had the image before.
+func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
+	var o reconcile.Order
 	t.edit(ref, func(e *entry) {
-		e.aside, e.parked = false, e.parked&^untilFirst // an earlier failure is over
+		e.aside = false // an earlier failure is over
 		if t.updateLine(ref, e); e.inLine == nil {
 			return
 		}
-		first := t.firstFrom(ref.Repository)
-		if first == e.inLine && !t.receiving {
-			return
-		}
+		first, since := t.firstFrom(ref.Repository), e.pending.GetSince().AsTime()
 		_, rec := t.deps.Desired.Record(ref)
-		if catalog.Urgent(rec, time.Now()) {
-			return
+		_, oldest := t.deps.Desired.Record(first.ref())
+		o = reconcile.Order{
+			Behind: first != e.inLine || t.receiving, Urgent: catalog.Urgent(rec, time.Now()), Pending: time.Since(since),
+			Fresh:       !again && t.isFresh(rec, since),
+			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
-		if since := e.pending.GetSince().AsTime(); !again && t.isFresh(rec, since) {
-			left := freshWait - time.Since(since)
-			_, oldest := t.deps.Desired.Record(first.ref())
-			if left <= 0 || !t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()) {
-				return
-			}
-			t.deps.Queue.Later(queue.KeyOf(ref), left)
-		}
-		waits = true
-		e.parked |= untilFirst
-		e.pending = t.changed(ref, e.pending, func(p *treev1.PendingRef) {
-			p.State, p.Trouble, p.Attempts, p.BytesLeft = Waiting, nil, 0, 0
-			p.Reason = "its content is here; older tags of its repository are put first"
-		})
 	})
-	return waits
+	if waits, atMost := o.Waits(); waits {
+		return &Wait{For: queue.OlderTags, After: atMost, Reason: "its content is here; older tags of its repository are put first"}
+	}
+	return nil
 }
 
 // isFresh reports whether a record that has been pending since a time is a push that came while this site was
@@ -168,6 +146,3 @@ func (t *Table) endReceiving() {
 func (t *Table) Rejoin() {
 	t.editAll(func(_ catalog.Ref, e *entry) { e.aside = e.aside && e.pending.GetState() != Failed })
 }
-
-// stepAside takes a pending ref out of the line.
-func (t *Table) stepAside(ref catalog.Ref) { t.edit(ref, func(e *entry) { e.aside = true }) }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestPark(t *testing.T) {
+func TestLink_Probes(t *testing.T) {
 	const keys = 100
 	for name, c := range map[string]struct {
 		known  bool          // the end of the stop
@@ -25,11 +25,11 @@ func TestPark(t *testing.T) {
 					switch tried.Add(1); {
 					case !time.Now().Before(end):
 						done.Add(1)
-						q.Done(k, 0)
+						q.Finish(k, Result{})
 					case c.known:
-						q.Park(k, end, time.Time{})
+						q.Finish(k, Result{Wait: Link, After: 24 * time.Hour, Reopens: end})
 					default:
-						q.Park(k, time.Time{}, time.Time{})
+						q.Finish(k, Result{Wait: Link, After: 24 * time.Hour, Reopens: time.Time{}})
 					}
 				})
 				for i := range keys {

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
@@ -40,15 +42,15 @@ func TestQueue_PrioritiesHaveTheirOwnWorkers(t *testing.T) {
 				t.Errorf("%v is not next", k)
 			}
 		}
-		q.Done(numbered(0), 0)
+		q.Finish(numbered(0), Result{})
 		if k := take(t, q); k != numbered(PerRepository) {
 			t.Errorf("the backlog continues with %v", k)
 		}
 	})
 }
 
-// While no content moves, deliveries fill their places and then wait outside. Other work still gets workers and places.
-func TestQueue_Places(t *testing.T) {
+// While no content moves, deliveries fill their permits and then wait outside. Other work still gets workers and permits.
+func TestQueue_Permits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := NewQueue()
 		begin := func(k Key, p transferv1.Priority, bytes int64) bool {
@@ -56,10 +58,10 @@ func TestQueue_Places(t *testing.T) {
 			if q.Add(k); take(t, q) != k {
 				t.Fatalf("%v is not next", k)
 			}
-			if ClaimPlace(q.Working(t.Context(), k), p, bytes) {
+			if q.Acquire(k, transfer.Rank{Priority: p, Left: bytes}) {
 				return true
 			}
-			q.AwaitPlace(k)
+			q.Finish(k, Result{Wait: Permit})
 			return false
 		}
 		fetching := 0
@@ -77,14 +79,14 @@ func TestQueue_Places(t *testing.T) {
 		}
 		next := numbered(fetching)
 		if begin(next, backlog, large) || q.Failures(next) > 0 { // a new record does not cost it its turn
-			t.Errorf("%v has a place, or has failed", next)
+			t.Errorf("%v has a permit, or has failed", next)
 		}
-		q.Done(numbered(0), 0)
-		if k := take(t, q); k != next || !ClaimPlace(q.Working(t.Context(), k), backlog, large) {
-			t.Errorf("%v has the free place", k)
+		q.Finish(numbered(0), Result{})
+		if k := take(t, q); k != next || !q.Acquire(k, transfer.Rank{Priority: backlog, Left: large}) {
+			t.Errorf("%v has the free permit", k)
 		}
 		idle(t, q)
-		if ClaimPlace(WithoutLink(t.Context()), push, 1) || !ClaimPlace(t.Context(), push, 1) {
+		if !q.Acquire(numbered(-1), transfer.Rank{Priority: backlog, Left: large}) {
 			t.Error("a caller that is no worker gets the wrong answer")
 		}
 	})

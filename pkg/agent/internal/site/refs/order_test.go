@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -15,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-func TestWaitInLine(t *testing.T) {
+func TestCheckOrder(t *testing.T) {
 	older, newer := catalog.Ref{Repository: "app", Tag: "1"}, catalog.Ref{Repository: "app", Tag: "2"}
 	fail := func(x *refs.Table) { x.Fail(older, refs.Failure{Err: errors.New("broken"), Attempts: 1}) }
 	for name, c := range map[string]struct {
@@ -28,8 +29,9 @@ func TestWaitInLine(t *testing.T) {
 		"retried":    {func(x *refs.Table) { fail(x); x.Begin(older, 1, "") }, false},
 		"frozen":     {func(x *refs.Table) { x.Leave(older, 1, refs.Difference{State: refs.Held}) }, false},
 		"staged":     {func(x *refs.Table) { x.BeginAhead(older, 1, "", "") }, false},
-		"in a set":   {func(x *refs.Table) { x.Wait(older, 1, "") }, false},
+		"in a set":   {func(x *refs.Table) { x.Await(older, &refs.Wait{For: queue.Set, Reason: "a set"}) }, false},
 
+		"during an outage": {func(x *refs.Table) { x.Fail(older, refs.Failure{Err: errors.New("down"), For: queue.Registry}) }, true},
 		"after an outage":  {func(x *refs.Table) { fail(x); x.Rejoin() }, true},
 		"during a resync":  {func(x *refs.Table) { x.ExpectOlder(); x.Done(older, 1) }, true},
 		"after the resync": {func(x *refs.Table) { x.ExpectOlder(); x.Done(older, 1); x.Reach(2, nil) }, false},
@@ -46,14 +48,16 @@ func TestWaitInLine(t *testing.T) {
 			s.Catalog.Apply(&catalogv1.Command{Actor: "test", Time: timestamppb.Now(), Changes: changes})
 			s.Refs.Want(newer, 2)
 			s.Refs.Want(older, 1)
-			if s.Refs.WaitInLine(older, true) || !s.Refs.WaitInLine(newer, true) {
+			if s.Refs.CheckOrder(older, true) != nil || s.Refs.CheckOrder(newer, true) == nil {
 				t.Fatal("the older tag is not the first")
 			}
+			_ = s.Queue.Take(t.Context(), queue.KeyOf(newer))
+			s.Queue.Finish(queue.KeyOf(newer), queue.Result{Wait: queue.OlderTags})
 			c.change(s.Refs)
-			if !c.waits && s.Queue.Idle() {
+			if !c.waits && s.Queue.Waiting(queue.OlderTags) > 0 {
 				t.Error("the newer tag is not queued")
 			}
-			if got := s.Refs.WaitInLine(newer, true); got != c.waits {
+			if got := refs.WaitsFor(s.Refs.CheckOrder(newer, true), queue.OlderTags); got != c.waits {
 				t.Errorf("the newer tag waits: %v", got)
 			}
 		})

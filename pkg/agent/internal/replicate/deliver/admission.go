@@ -1,0 +1,66 @@
+package deliver
+
+import (
+	"errors"
+	"strings"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// A delivery fetches content only if the registry may have space for it, and if it has a permit.
+
+var noPermit = &refs.Wait{For: queue.Permit, Reason: "other images are fetched first"}
+
+// acquire returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
+func (d *delivery) acquire(bytes int64) error {
+	priority, left := d.site.Refs.Priority(d.ref)
+	rank := transfer.Rank{Priority: priority, Left: max(left, bytes)}
+	if d.worker == (catalog.Ref{}) || !d.site.Queue.Acquire(queue.KeyOf(d.worker), rank) {
+		return noPermit
+	}
+	return nil
+}
+
+// project returns the project in the registry into which the content goes.
+func (d *delivery) project() string {
+	project, _, _ := strings.Cut(d.site.Store.Name(d.repo), "/")
+	return project
+}
+
+// checkSpace returns a refs.Shortage if the registry has refused an image that needs no more than some bytes. Somebody may
+// have made space since. So a new ref makes that image try again, and one that people wait for tries itself.
+func (d *delivery) checkSpace(bytes int64) error {
+	dr := d.site
+	s, found := dr.Refs.ShortageFor(d.project(), d.ref, bytes)
+	if !found || s.Ref == d.worker {
+		return nil
+	}
+	if dr.Queue.Failures(queue.KeyOf(d.ref)) == 0 {
+		if priority, _ := dr.Refs.Priority(d.ref); priority > transferv1.Priority_PRIORITY_PUSH {
+			return nil
+		}
+		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(s.Ref))
+	}
+	return s
+}
+
+// noteSpace notes whether an error means that the registry has no space for some bytes.
+func (d *delivery) noteSpace(bytes int64, err error) {
+	dr, s := d.site, refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
+	switch {
+	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
+	case errors.Is(err, registry.ErrQuota):
+		dr.Refs.NoteShortage(d.project(), s)
+	case errors.Is(err, registry.ErrDiskFull),
+		errors.As(local.WithFreeSpace(dr.Env, dr.Config.Registry, err), new(*causes.DiskFullError)):
+		dr.Refs.NoteShortage("", s)
+	}
+}

@@ -1,0 +1,82 @@
+package keeper
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+const (
+	// memberPoll bounds the time between two checks of what another member of the shared storage has done.
+	memberPoll = 5 * time.Second
+	// registryPoll bounds the time between two attempts at a registry that refuses all work.
+	registryPoll = 30 * time.Second
+	// While another ref finds out whether the link or the registry works again, a ref still tries itself after these times.
+	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
+)
+
+// conclude turns what a step has returned into the report of the ref and the result for the queue. Nothing else decides
+// how a ref waits.
+func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
+	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
+		return queue.Result{}
+	}
+	failures := k.Queue.Failures(key)
+	if w, ok := errors.AsType[*refs.Wait](err); ok {
+		if k.Refs.Await(key.Ref(), w); w.For == queue.Member {
+			return queue.Result{Wait: w.For, After: queue.Delay(k.Env, failures, memberPoll, 0), Failed: true}
+		}
+		return queue.Result{Wait: w.For, After: w.After}
+	}
+	if stop, ok := transfer.StopOf(err); ok {
+		cause := causes.New(causes.CauseBudget, stop.Reason, stop.Fix)
+		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: cause.GetSummary(), Cause: cause})
+		return queue.Result{Wait: queue.Link, After: linkTimeout, Reopens: stop.Until, Imported: stop.Imported}
+	}
+	event, pause := k.backoff(key, err, failures)
+	r := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
+	f := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
+	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
+	if f.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
+		r.After += k.Env.Between(registryTimeout/2, registryTimeout)
+	}
+	if !errors.Is(err, causes.ErrChanged) || f.Attempts >= ChangedFailed {
+		k.Failed(key, f, pause)
+	}
+	return r
+}
+
+// backoff returns what a key waits for after a failure, and when the next attempt is expected.
+func (k *Keeper) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
+	asked := registry.RetryAfter(err)
+	upTo := func(limit time.Duration) time.Duration { return queue.Delay(k.Env, failures, limit, asked) }
+	switch {
+	case errors.Is(err, causes.ErrChanged):
+		return queue.Recovery, ChangedWait(k.Env, failures)
+	case errors.Is(err, registry.ErrPullRule):
+		pause := k.refusalWait(key, err, failures)
+		if pause > queue.BackoffMax { // there are very many, so they must not all return at once
+			return queue.Timeout, pause
+		}
+		return queue.Recovery, pause
+	case errors.As(err, new(refs.Shortage)):
+		return queue.Space, upTo(queue.BackoffMax)
+	case errors.Is(err, registry.ErrTooMany):
+		return queue.Registry, upTo(cmp.Or(asked, registryPoll))
+	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && k.Checks.State().Err != nil:
+		return queue.Registry, upTo(registryPoll)
+	case asked > 0:
+		return queue.Timeout, upTo(queue.BackoffMax)
+	case errors.As(err, new(*registry.Error)):
+		return queue.Recovery, upTo(queue.BackoffMax)
+	}
+	return queue.Recovery, upTo(queue.FetchBackoffMax)
+}

@@ -1,0 +1,196 @@
+package queue
+
+import (
+	"github.com/tidwall/btree"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+)
+
+// Keys wait in lanes, first come, first served. Each lane has workers of its own, so no lane waits for another, and
+// none starves. There is a lane for each priority, whose workers never wait for the link. A key that needs the link
+// changes to the lane for its priority and its size: see permit.go. The two lanes of the sweep share their workers.
+
+// lane names a lane.
+type lane struct {
+	priority transferv1.Priority // not set for the sweep
+	size     int                 // 0: the keys need no content, as far as is known. Else see permitLane.
+	old      bool                // for SweptOld
+}
+
+var (
+	sweptLane = lane{}
+	oldLane   = lane{old: true}
+	// noLane is for a key whose holder is no worker.
+	noLane = lane{size: -1}
+)
+
+// oldEvery means that one in so many keys of the sweep is a SweptOld one, even if others wait.
+const oldEvery = 4
+
+// laneFor returns the lane in which a key waits at first.
+func laneFor(why Cause) lane {
+	switch why {
+	case Prompted:
+		return lane{priority: transferv1.Priority_PRIORITY_BACKLOG}
+	case SweptOld:
+		return oldLane
+	}
+	return sweptLane
+}
+
+// entry is a key that is queued or active.
+type entry struct {
+	key    Key
+	why    Cause
+	lane   lane
+	ticket uint64 // its position in any lane. It keeps that while it waits for a permit or for the registry.
+	wants  lane   // the lane in which an active key has found no permit
+	woken  Event  // what has happened since the key became active
+}
+
+// lanes has the keys that wait, and counts those that are active.
+type lanes struct {
+	workers  int // for each priority
+	tickets  uint64
+	swept    int                            // keys of the sweep so far
+	ready    map[lane]*btree.BTreeG[entry]  // by ticket
+	overflow map[quota]*btree.BTreeG[entry] // keys of a repository that is as busy as it may be
+	busy     map[quota]int
+}
+
+// quota is the part that a repository has of the workers of a lane. Without a repository it is all of them.
+type quota struct {
+	lane       lane
+	repository string
+}
+
+func newLanes() lanes {
+	return lanes{workers: Workers, ready: map[lane]*btree.BTreeG[entry]{}, overflow: map[quota]*btree.BTreeG[entry]{},
+		busy: map[quota]int{}}
+}
+
+func (ls *lanes) nextTicket() uint64 {
+	ls.tickets++
+	return ls.tickets
+}
+
+// pool returns the lane whose workers serve l.
+func (l lane) pool() lane {
+	l.old = false
+	return l
+}
+
+// limit returns how many keys of a lane may be active.
+func (ls *lanes) limit(l lane) int {
+	switch {
+	case l.priority == 0:
+		return sweepWorkers
+	case l.size == 0:
+		return ls.workers
+	}
+	return permits[l.size-1]
+}
+
+func (ls *lanes) hasRoom(l lane) bool { return ls.busy[quota{lane: l.pool()}] < ls.limit(l) }
+
+// hasRoomFor reports whether a repository may have another worker of a lane.
+func (ls *lanes) hasRoomFor(l lane, repository string) bool {
+	most := PerRepository
+	if l.size > 0 {
+		most = min(most, ls.limit(l)/2)
+	}
+	return ls.busy[quota{l.pool(), repository}] < most
+}
+
+func (ls *lanes) add(e entry) { put(ls.ready, e.lane, e) }
+
+// remove takes a waiting key out of its lane.
+func (ls *lanes) remove(e entry) {
+	if drop(ls.ready, e.lane, e) {
+		ls.readmit(e.lane, e.key.Repository) // it may have left the overflow for a free worker
+	} else {
+		drop(ls.overflow, quota{e.lane, e.key.Repository}, e)
+	}
+}
+
+// take returns the next key for which a worker is free, and counts it as active.
+func (ls *lanes) take() (e entry, ok bool) {
+	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
+		for size := range len(permits) + 1 {
+			if e, ok = ls.takeFrom(lane{priority: p, size: size}); ok {
+				return e, true
+			}
+		}
+	}
+	order := []lane{sweptLane, oldLane}
+	if ls.swept%oldEvery == oldEvery-1 {
+		order = []lane{oldLane, sweptLane}
+	}
+	for _, l := range order {
+		if e, ok = ls.takeFrom(l); ok {
+			ls.swept++
+			break
+		}
+	}
+	return e, ok
+}
+
+func (ls *lanes) takeFrom(l lane) (entry, bool) {
+	for ls.ready[l] != nil && ls.hasRoom(l) {
+		e, _ := ls.ready[l].Min()
+		drop(ls.ready, l, e)
+		if ls.hasRoomFor(l, e.key.Repository) {
+			ls.count(e, 1)
+			return e, true
+		}
+		put(ls.overflow, quota{l, e.key.Repository}, e)
+	}
+	return entry{}, false
+}
+
+// leave frees the worker of an active key.
+func (ls *lanes) leave(e entry) {
+	ls.count(e, -1)
+	ls.readmit(e.lane.pool(), e.key.Repository)
+	if e.lane.pool() == sweptLane {
+		ls.readmit(oldLane, e.key.Repository)
+	}
+}
+
+func (ls *lanes) count(e entry, n int) {
+	if e.lane == noLane {
+		return
+	}
+	for _, s := range []quota{{lane: e.lane.pool()}, {e.lane.pool(), e.key.Repository}} {
+		if ls.busy[s] += n; ls.busy[s] == 0 {
+			delete(ls.busy, s)
+		}
+	}
+}
+
+// readmit returns the first key of a repository's overflow to its lane.
+func (ls *lanes) readmit(l lane, repository string) {
+	if overflow := ls.overflow[quota{l, repository}]; overflow != nil {
+		e, _ := overflow.Min()
+		drop(ls.overflow, quota{l, repository}, e)
+		ls.add(e)
+	}
+}
+
+// put adds an entry to one of the lists in a map.
+func put[K comparable](lists map[K]*btree.BTreeG[entry], name K, e entry) {
+	if lists[name] == nil {
+		lists[name] = btree.NewBTreeGOptions(func(a, b entry) bool { return a.ticket < b.ticket }, btree.Options{NoLocks: true})
+	}
+	lists[name].Set(e)
+}
+
+// drop removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
+func drop[K comparable](lists map[K]*btree.BTreeG[entry], name K, e entry) (found bool) {
+	if list := lists[name]; list != nil {
+		if _, found = list.Delete(e); list.Len() == 0 {
+			delete(lists, name)
+		}
+	}
+	return found
+}

@@ -1,0 +1,36 @@
+package queue
+
+import (
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// permits is how many deliveries of one priority fetch at once, by their class of size: below 1 MiB, 8 MiB, 64 MiB,
+// 512 MiB, 4 GiB, and more. It takes many small images to fill a link, and few large ones.
+var permits = [...]int{32, 16, 8, 8, 8, 8}
+
+// permitLane returns the lane of the deliveries that fetch with a rank.
+func permitLane(r transfer.Rank) lane {
+	above := r.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
+	return lane{priority: r.Priority, size: min(1+max(above, 0), len(permits))}
+}
+
+// Acquire reports whether the attempt for k may fetch content. It exchanges the worker for a permit, so that no worker
+// waits for the link. If none is free, the attempt must end with a wait for Permit, and the next one has it.
+func (q *Queue) Acquire(k Key, r transfer.Rank) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := permitLane(r)
+	e, active := q.active[k]
+	if !active || e.lane == noLane || e.lane.size >= l.size {
+		return true
+	}
+	free := q.lanes.hasRoom(l) && q.lanes.hasRoomFor(l, k.Repository)
+	if e.wants = l; free {
+		q.lanes.leave(e)
+		e.lane = l
+		q.lanes.count(e, 1)
+		q.signal()
+	}
+	q.active[k] = e
+	return free
+}

@@ -1,0 +1,63 @@
+package queue
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// A registry that is down, read-only or over its rate limit refuses all work, so its keys share one pause. Then they
+// return one at a time, and twice as many at a time after each second without a refusal. A small allowance of requests
+// thus finishes some images, and does not start all of them.
+
+// rampStep is the time after which the window doubles.
+const rampStep = time.Second
+
+// slowStart is the state of the keys that wait for the Registry. Queue.mu guards it.
+type slowStart struct {
+	alarm   alarm        // for the end of the pause, or for the next step
+	window  int          // how many of them may run; 0 during the pause
+	running map[Key]bool // those that do
+	next    []*waiter    // the others, in order
+	futile  int          // the pauses since one of them succeeded
+}
+
+// noteRegistry begins or extends the pause after a refusal. After another result it lets the next key run.
+func (q *Queue) noteRegistry(k Key, r Result) {
+	s := &q.registry
+	switch {
+	case r.Wait&Registry != 0:
+		if s.window > 0 || s.alarm.timer == nil || r.Reopens.After(s.alarm.due) {
+			s.window, s.running, s.next = 0, map[Key]bool{}, nil
+			s.alarm.set(&q.mu, time.Until(r.Reopens), q.widenWindow)
+		}
+	case s.running[k]:
+		delete(s.running, k)
+		s.futile = 0
+		q.fillWindow()
+	}
+}
+
+func (q *Queue) widenWindow() {
+	s := &q.registry
+	if s.window == 0 {
+		s.next = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
+		if s.futile%2 == 1 { // the registry may refuse only some keys, for ever
+			slices.SortStableFunc(s.next, func(a, b *waiter) int { return q.failed[a.key] - q.failed[b.key] })
+		}
+		s.futile++
+	}
+	s.window = max(1, 2*s.window)
+	if q.fillWindow(); len(s.next) > 0 {
+		s.alarm.set(&q.mu, rampStep, q.widenWindow)
+	}
+}
+
+func (q *Queue) fillWindow() {
+	for s := &q.registry; len(s.next) > 0 && len(s.running) < s.window; s.next = s.next[1:] {
+		if w := s.next[0]; q.waits[w.key] == w {
+			s.running[w.key] = true
+			q.addLocked(w.key, w.why)
+		}
+	}
+}

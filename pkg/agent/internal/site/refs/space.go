@@ -1,0 +1,64 @@
+package refs
+
+import (
+	"maps"
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A registry says that it is full only when it gets the bytes. If all refs tried, they would evict each other from the
+// spool, and cross the link again at each attempt. So only the ref that needs the least space keeps trying. Its content
+// stays in the spool, and those that need as much wait until the registry accepts it.
+
+// shortageLasts is how long a refusal counts if its ref is not tried again.
+const shortageLasts = 3 * queue.BackoffMax
+
+// Shortage says that the registry had no space for the missing bytes of a ref. As an error, it is why another ref is not
+// tried.
+type Shortage struct {
+	Ref   catalog.Ref
+	Bytes int64
+	Err   error
+	at    time.Time
+}
+
+func (s Shortage) Error() string { return s.Err.Error() }
+func (s Shortage) Unwrap() error { return s.Err }
+
+// blocks reports whether a ref that lacks some bytes would be refused, too.
+func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
+	return time.Since(s.at) < shortageLasts && ref != s.Ref && bytes >= s.Bytes
+}
+
+// NoteShortage notes a refusal in a project, or with "" in the whole registry. It counts while its ref is refused.
+func (t *Table) NoteShortage(project string, s Shortage) {
+	t.apply(s.Ref, amend, func(p *treev1.PendingRef) {
+		if p.Refused, s.at = true, time.Now(); !t.shortages[project].blocks(s.Ref, s.Bytes) {
+			t.shortages[project] = s
+		}
+	})
+}
+
+// ShortageFor returns why some bytes of a ref can't fit into a project.
+func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Shortage, found bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, scope := range []string{"", project} {
+		if s := t.shortages[scope]; s.blocks(ref, bytes) {
+			return s, true
+		}
+	}
+	return Shortage{}, false
+}
+
+// endShortage ends the waits behind a ref that is no longer refused.
+func (t *Table) endShortage(ref catalog.Ref) {
+	before := len(t.shortages)
+	if maps.DeleteFunc(t.shortages, func(_ string, s Shortage) bool { return s.Ref == ref }); len(t.shortages) < before {
+		t.deps.Queue.Wake(queue.Space)
+	}
+}

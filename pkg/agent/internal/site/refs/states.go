@@ -1,0 +1,85 @@
+package refs
+
+import (
+	"cmp"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// The states of a ref that is not synced, as the text in its report. A synced ref has no report.
+const (
+	Waiting     = string(states.Waiting)
+	Delivering  = string(states.Delivering)
+	Failed      = string(states.Failed)
+	Held        = string(states.Held)
+	Drifted     = string(states.Drifted)
+	Accepted    = string(states.Accepted)
+	Unpublished = string(states.Unpublished)
+)
+
+// transition is a change of a ref's state. Workers, the catalog and the sweep run at once, so what one of them has found
+// may be outdated. A transition therefore says where it can begin, and changes nothing elsewhere.
+type transition struct {
+	from func(state string) bool // the state of a synced ref is ""
+	to   string                  // "": a pending ref keeps its state, and a synced one becomes Waiting
+	// skipped means that newer tags do not wait for the ref: see order.go.
+	skipped bool
+}
+
+func isAny(string) bool              { return true }
+func isPending(state string) bool    { return state != "" }
+func isDelivering(state string) bool { return state == Delivering }
+
+// The transitions that are no waits.
+var (
+	want    = transition{from: isAny}
+	amend   = transition{from: isPending}
+	deliver = transition{from: isAny, to: Delivering}
+)
+
+// waits has the transition of a ref that begins to wait for an event. pkg/agent/DESIGN.md shows it as a table.
+var waits = map[queue.Event]transition{
+	queue.Timeout:    amend,
+	queue.Recovery:   {from: isPending, to: Failed, skipped: true},
+	queue.Registry:   {from: isPending, to: Failed},
+	queue.Space:      {from: isPending, to: Failed, skipped: true},
+	queue.Permit:     {from: isDelivering, to: Waiting},
+	queue.Link:       {from: isDelivering, to: Waiting},
+	queue.Member:     {from: isPending, to: Waiting, skipped: true},
+	queue.OlderTags:  {from: isPending, to: Waiting},
+	queue.Set:        {from: isAny, to: Waiting, skipped: true},
+	queue.Thaw:       {from: isAny, to: Held},
+	queue.RolloutEnd: {from: isAny, to: Held},
+}
+
+// apply makes a transition if the ref's state allows it. describe changes a copy of the report, and sees the old state.
+func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.PendingRef)) {
+	t.edit(ref, func(e *entry) {
+		if tr.from(e.pending.GetState()) {
+			e.pending = t.changed(ref, e.pending, describe)
+			e.pending.State, e.aside = cmp.Or(tr.to, e.pending.State), e.aside || tr.skipped
+		}
+	})
+}
+
+// isLeft reports whether a state means that the tag is left as it is on purpose.
+func isLeft(state string) bool { return state == Held || state == Drifted || state == Accepted }
+
+func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
+	p := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
+	if old == nil {
+		p.Since = timestamppb.Now()
+	} else { // proto.Clone is too slow for each message of a transfer
+		p.Revision, p.State, p.Digest, p.Reason = old.Revision, old.State, old.Digest, old.Reason
+		p.Since, p.BytesLeft, p.NextAttempt, p.Attempts = old.Since, old.BytesLeft, old.NextAttempt, old.Attempts
+		p.Trouble, p.Refused, p.Pushed, p.Ahead = old.Trouble, old.Refused, old.Pushed, old.Ahead
+	}
+	change(p)
+	return p
+}
