@@ -337,6 +337,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if a.Registry == nil {
 		return
 	}
+	parts.Go(func() { a.deliverer.Dates.Run(ctx) })
 	parts.Go(func() { a.missing.Run(ctx) })
 	parts.Go(func() { a.history.CountExisting(ctx) })
 	parts.Go(func() { a.keeper.Work(ctx) })

@@ -129,7 +129,7 @@ func testHoldsLateCatalog(t *testing.T) {
 	must(t, member.registry.Hold(t.Context(), "app/web", digests[1]))
 	holds := func(ctx context.Context) {
 		t.Helper()
-		if err := member.sweeper.ReleaseHolds(ctx); err != nil {
+		if err := member.sweeper.Holds.Reconcile(ctx, false); err != nil {
 			t.Error(err)
 		}
 		if held, err := member.registry.HasHold("app/web", digests[1]); !held || err != nil {

@@ -20,7 +20,7 @@ func testHoldsKeptByRule(t *testing.T) {
 	must(t, h.gd.registry.Hold(t.Context(), "team/app", digest))
 	release := func(held string, reports int) {
 		t.Helper()
-		must(t, h.gd.sweeper.ReleaseHolds(t.Context()))
+		must(t, h.gd.sweeper.Holds.Reconcile(t.Context(), false))
 		if got := h.harbor.Tag("team/app", local.HoldTag(digest)); got != held {
 			t.Errorf("the hold shows %q, want %q", got, held)
 		}

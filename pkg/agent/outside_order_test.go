@@ -85,3 +85,63 @@ func TestTagsArePutOldestFirst(t *testing.T) {
 		}
 	})
 }
+
+// While a backlog arrives that two fixes have overtaken, the newer fix stays Harbor's most recently pushed image. In the end
+// all are in the order of headquarters, also after a restart in between.
+func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"},
+			spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true, extra: "drift: {deleted: accept}\nsweep: {interval: 20s}\n"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		link := hq.linkTo(gd)
+		link.Shape(16<<10, time.Millisecond)
+		var put sync.Map // as Harbor dates tags: in whole seconds, and one that shows its digest already does not move
+		gd.faulty.OnMove(func(ref, digest string) {
+			if put.Store(ref, time.Now().Unix()); digest == "" && ref != "app/web:1.3" && !strings.Contains(ref, "fanout") {
+				t.Errorf("%s has vanished", ref)
+			}
+		})
+		dateOf := func(image string) (date int64) {
+			for ref, digest := range gd.faulty.Tags() {
+				if at, ok := put.Load(ref); ok && digest == image && strings.HasPrefix(ref, "app/web:") {
+					date = max(date, at.(int64))
+				}
+			}
+			return date
+		}
+		var images []string
+		ref := func(n int) string { return fmt.Sprint("app/web:1.", n) }
+		push := func(size int) { images = append(images, hq.push(ref(len(images)), image(size, 1))) }
+
+		link.Cut()
+		for _, size := range []int{100 << 10, 300 << 10, 900 << 10} {
+			push(size)
+		}
+		time.Sleep(time.Minute)
+		link.Heal()
+		hq.where(ref(2), "gd-a", inState("delivering"))
+		push(1 << 10)
+		push(1 << 10)
+		gd.shows(ref(4), images[4])
+		for n := range 2 {
+			gd.shows(ref(n), images[n])
+			if time.Sleep(2 * time.Second); dateOf(images[4]) <= dateOf(images[n]) {
+				t.Errorf("after %s the fix is not the most recently pushed image", ref(n))
+			}
+		}
+		gd.takes(ref(2), images[2], func() {})
+		gd.kill()
+		gd.start()
+		time.Sleep(time.Minute)
+		push(1 << 10)
+		time.Sleep(time.Minute)
+		for n := 1; n < len(images); n++ {
+			if dateOf(images[n]) <= dateOf(images[n-1]) {
+				t.Errorf("%s is not dated after %s", ref(n), ref(n-1))
+			}
+		}
+
+		hq.unpublish(ref(3))
+		until(t, "no tag keeps the deleted release", func() bool { return dateOf(images[3]) == 0 })
+	})
+}

@@ -3,10 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -238,65 +235,5 @@ func TestSetsDoNotWaitForEachOthersContent(t *testing.T) {
 		}
 		gd.shows("a/web:stable", lost.Manifest.Digest)
 		gd.shows("a/api:stable", digests["a/api:stable"])
-	})
-}
-
-// After a fix has overtaken the backlog of its repository, Harbor still takes it for the most recently pushed image.
-func TestBacklogDoesNotDisplaceTheNewestRelease(t *testing.T) {
-	inWorld(t, func(t *testing.T) {
-		sites := start(t, spec{name: "hq-a", group: "hq"},
-			spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true, extra: "drift: {deleted: accept}\nsweep: {interval: 20s}\n"})
-		hq, gd := sites["hq-a"], sites["gd-a"]
-		link := hq.linkTo(gd)
-		link.Shape(16<<10, time.Millisecond)
-		var mu sync.Mutex
-		var tags []string // as Harbor dates them: a tag that shows its digest already does not move
-		gd.faulty.OnMove(func(ref, digest string) {
-			mu.Lock()
-			defer mu.Unlock()
-			tag, ok := strings.CutPrefix(ref, "app/web:")
-			if tags = slices.DeleteFunc(tags, func(t string) bool { return ok && t == tag }); ok && digest != "" {
-				tags = append(tags, tag)
-			} else if ok && !registry.IsHoldTag(tag) {
-				t.Errorf("%s has vanished", ref)
-			}
-		})
-		retained := func() string {
-			mu.Lock()
-			defer mu.Unlock()
-			return gd.faulty.Tag("app/web", tags[len(tags)-1])
-		}
-
-		link.Cut()
-		for n := range 4 {
-			hq.push(fmt.Sprint("app/web:1.", n), image((64+n*32)<<10, 1))
-		}
-		time.Sleep(time.Minute)
-		link.Heal()
-		hq.where("app/web:1.3", "gd-a", inState("delivering"))
-		fix := hq.push("app/web:1.4", image(1<<10, 1))
-		gd.shows("app/web:1.4", fix)
-		must(t, gd.gone("app/web:1.3"))
-		for n := range 4 {
-			ref := fmt.Sprint("app/web:1.", n)
-			if hq.quiet(ref, hq.digestOf(ref)); retained() != fix {
-				t.Errorf("after %s the fix is not the most recently pushed image", ref)
-			}
-		}
-		if time.Sleep(time.Minute); retained() != fix {
-			t.Error("a sweep has taken the date from the fix")
-		}
-
-		next := hq.push("app/web:1.5", image(1<<10, 1))
-		hq.quiet("app/web:1.5", next)
-		eventually(t, "only the releases have tags", func() error {
-			if all := slices.Collect(maps.Keys(gd.faulty.Tags())); strings.Contains(fmt.Sprint(all), registry.HoldPrefix) {
-				return fmt.Errorf("%v", all)
-			}
-			return nil
-		})
-		if retained() != next {
-			t.Error("the next release is not the most recently pushed image")
-		}
 	})
 }

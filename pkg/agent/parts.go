@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -125,6 +126,10 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway,
 		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+		Dates: &holds.Dates{
+			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
+			Due: queue.NewQueue(), Logger: a.Logger,
+		},
 	}
 	a.auditor = &audit.Auditor{
 		Config: a.Config, Env: a.env, Registry: a.registry, Embedded: a.Embedded, Store: a.Store, Desired: a.desired,
@@ -174,6 +179,10 @@ func (a *Agent) buildKeeper() {
 		Names: a.Names, Desired: a.desired, Refs: a.refs, Baseline: a.history, Node: a.member, Judge: a.keeper,
 		Publisher: a.publisher, Queue: a.queue, CheckMarker: a.history.CheckMarker, Stale: a.history.Stale,
 		Report: a.report, Explainer: a.explainer, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
+		Holds: &holds.Reconciler{
+			Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Desired: a.desired, Refs: a.refs,
+			Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
+		},
 	})
 }
 

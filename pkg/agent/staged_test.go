@@ -115,7 +115,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 	}
 	// A sweep keeps the holds, since they are still needed.
-	must(t, city.sweeper.ReleaseHolds(context.Background()))
+	must(t, city.sweeper.Holds.Reconcile(context.Background(), false))
 	city.holdsContent("prod/web:1", one)
 }
 

@@ -18,8 +18,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -137,10 +137,10 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) error {
 	}
 	a.registryCert = access.Cert
 	setup.RefusePushesUntilReplayed(access.Auth, a.member.CheckReplayed)
-	collection := &keeper.Collection{
-		Desired: a.desired, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
+	collection := &holds.Collection{
+		Desired: a.desired, Refs: a.refs, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
 	}
-	r, count := a.Config.Registry, keeper.CollectionReporter(a.Metrics)
+	r, count := a.Config.Registry, holds.CollectionReporter(a.Metrics)
 	a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
 		TLS: access.TLS, Auth: access.Auth, Env: a.env, Logger: a.Logger,
 		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.desired.Platforms,

@@ -23,5 +23,5 @@
 //   - Ranges are requested in order, so that a site can follow its source closely. From outside the group
 //     only as much is requested as the link carries in a moment, and under a limit only when it has paid for all
 //     earlier requests.
-//   - Content waits in one place for each direction, the scheduler, and there in the order of its [Rank].
+//   - Once a blob has a slot and space in the spool, it waits only in the scheduler, in the order of its [Rank].
 package transfer

@@ -39,6 +39,7 @@ var agentLayers = []string{
 	"site/refs telemetry",
 	"site/local link/budgets api/issuer",
 	"status replicate/history replicate/source",
+	"retention/holds",
 	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",
 	"replicate/keeper replicate/sweep status/overview",
 	"status/report status/diagnose replicate/seed",

@@ -136,6 +136,9 @@ func (s *sim) holdsEnded() error {
 		for name, digest := range t.registry.Tags() {
 			repo, tag, _ := strings.Cut(name, ":")
 			isHold := repo == registry.HeldRepository || strings.HasPrefix(tag, registry.HoldPrefix+short(digest)) // not a date
+			if hex, _, ok := strings.Cut(tag, "."); ok && repo == registry.HeldRepository {
+				digest = "sha256:" + hex // the hold may show only a list of its blobs
+			}
 			img := s.images[digest]
 			if !isHold || img == nil {
 				continue

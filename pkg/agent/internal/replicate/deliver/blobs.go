@@ -105,7 +105,9 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	if err != nil {
 		return err
 	}
-	if mounted && !d.again {
+	if !mounted {
+		defer d.unheld.Add(req.Size)
+	} else if !d.again {
 		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
 		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
 	}

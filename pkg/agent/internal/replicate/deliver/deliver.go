@@ -11,9 +11,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -51,14 +51,14 @@ type Deliverer struct {
 	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
 	Heavy       source.Heavy // bounds the large manifests in memory
 	Underway    *Underway
+	Dates       *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events
 	Tracer telemetry.Tracer
 	Logger *slog.Logger
 
-	sets   moveSets
-	dating wait.Locks // by repository: see keepNewestLast
+	sets moveSets
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the

@@ -61,6 +61,7 @@ type delivery struct {
 
 	unlisted   unlistedReferrers
 	bytesLeft  atomic.Int64 // still to be fetched
+	unheld     atomic.Int64 // bytes that it has uploaded: see holdArrived
 	wrote      atomic.Bool  // something was sent to the registry, even if it was refused
 	askedPeers atomic.Bool  // a manifest was requested from other sites
 	present    int64        // bytes of blobs that the repository had at the first plan; -1: there was no plan yet
@@ -113,6 +114,9 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 			break
 		}
 	}
+	if err != nil && !errors.As(err, new(*registry.Error)) {
+		d.holdArrived(ctx)
+	}
 	return err
 }
 
@@ -154,6 +158,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
+		defer d.holdMeanwhile(ctx)()
 	}
 	for _, stage := range plan.Stages {
 		if err := d.runStage(ctx, stage); err != nil {
@@ -279,7 +284,7 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		if err := d.restoreSignatures(ctx); err != nil {
 			return err
 		}
-		if err := d.checkOrder(ctx); err != nil {
+		if err := d.checkOrder(); err != nil {
 			return err
 		}
 		if d.prove {

@@ -112,6 +112,13 @@ func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, ours, want s
 // putTag moves the tag, unless it changed since this delivery began.
 func (d *delivery) putTag(ctx context.Context) error {
 	dr, digest := d.site, d.rec.GetTarget().GetDigest()
+	if d.inOrder && d.ours != digest {
+		done, err := dr.Dates.BeforePut(ctx, d.rec)
+		if err != nil {
+			return err
+		}
+		defer done()
+	}
 	if done, err := dr.checkTag(ctx, d.ref, d.ours, digest); done || err != nil {
 		return err
 	}
@@ -136,9 +143,6 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	dr.Registry.TagTime.Add(time.Since(began))
-	if d.inOrder {
-		d.keepNewestLast(ctx)
-	}
 	return dr.Store.MarkManifests(d.ref.Repository, store.Held, digest)
 }
 

@@ -109,11 +109,26 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 		return err
 	}
 	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
+	im.hold(ctx, ref, t.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
 	for digest := range present {
 		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
 	}
 	return err
+}
+
+// hold keeps what the registry has of an image from garbage collection, since its tag may wait for days.
+func (im *session) hold(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
+	if !im.Desired.MayHoldPrivately() {
+		return
+	}
+	sizes := map[string]int64{}
+	for digest, b := range blobs {
+		sizes[digest] = b.GetSize()
+	}
+	if err := im.Registry.HoldBlobs(ctx, ref.Repository, digest, sizes); err != nil {
+		im.Registry.Logger.Debug("content that waits for its tag is not held", "ref", ref.String(), "error", err)
+	}
 }
 
 // place returns the repository into which a delivery puts the content of an image.

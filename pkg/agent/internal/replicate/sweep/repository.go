@@ -9,7 +9,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -129,7 +128,7 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			continue
 		}
 		if registry.IsHoldTag(tag) {
-			if err := s.noteHold(ctx, ref, shown); err != nil {
+			if err := s.Holds.SeeTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, shown) }); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
@@ -221,7 +220,7 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown strin
 // sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
 func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
 	ref, tags := catalog.RefOf(rec), s.at.tags
-	if lost, err := s.forgetLostHolds(rec, tags); err != nil || lost {
+	if lost, err := s.Holds.SeeList(ctx, rec, tags); err != nil || lost {
 		s.at.found = true
 		s.Queue.Add(queue.KeyOf(ref))
 		return err
@@ -305,32 +304,6 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	return err
 }
 
-// forgetLostHolds forgets the holds of a record that the registry does not list, and reports whether there
-// are any.
-func (s *Sweeper) forgetLostHolds(raw *catalogv1.Record, tags map[string]string) (lost bool, err error) {
-	if !desired.HoldsContent(raw) || tags == nil {
-		return false, nil
-	}
-	for _, t := range catalog.Content(raw) {
-		digest := t.Descriptor.GetDigest()
-		held, err := s.Registry.HasHoldIn(raw.GetRepository(), raw.GetRepository(), digest)
-		if err != nil {
-			return false, err
-		}
-		if _, listed := tags[local.HoldTag(digest)]; !held || listed {
-			continue
-		}
-		lost = true
-		if err := s.Registry.ForgetHold(raw.GetRepository(), digest); err != nil {
-			return false, err
-		}
-	}
-	if lost {
-		s.Refs.SetAhead(catalog.RefOf(raw), 0)
-	}
-	return lost, nil
-}
-
 // CheckPlatforms checks that the registry still has the manifests under an index that it shows. A clean-up
 // that deletes untagged manifests takes them, and the tag shows the same digest as before.
 func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
@@ -354,4 +327,15 @@ func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) err
 		}
 	}
 	return ctx.Err()
+}
+
+// readHold returns the digest of a hold's tag. Only Harbor's list has shown it.
+func (s *Sweeper) readHold(ctx context.Context, ref catalog.Ref, shown string) (string, error) {
+	if shown != "" {
+		return shown, nil
+	}
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return "", err
+	}
+	return s.Registry.Observe(ctx, ref)
 }

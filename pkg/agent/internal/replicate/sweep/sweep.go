@@ -1,5 +1,5 @@
 // Package sweep compares a whole registry with the catalog at an interval, and queues the refs that may differ.
-// It also releases the holds that are no longer needed. It changes no other tag.
+// It changes no tag itself, but has the holds reconciled.
 package sweep
 
 import (
@@ -179,9 +179,6 @@ type Sweeper struct {
 	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
 	left     map[string]bool
 	draining bool
-	// listedHolds is set once the private holds have been listed after a start or an outage.
-	// Listing waits for a complete catalog.
-	listedHolds bool
 
 	// The rest is about the sweep in progress.
 
@@ -205,10 +202,6 @@ type Sweeper struct {
 	missing []*catalogv1.Record
 	// skipped: below headquarters, something could not be read. It is not in unread.
 	skipped bool
-	// holds are those that this agent knows, by their names in the registry; nil: not read yet.
-	holds map[string]bool
-	// strangers are the tags of private holds that the last list had, and that this agent did not know.
-	strangers map[string]bool
 	// unavailable is the error of a registry that does not answer. It gets no more requests in this sweep.
 	unavailable error
 }
@@ -246,9 +239,6 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	}
 	losses, head := s.Baseline.DistrustNow().Losses, s.Desired.Catalog().Position().GetRevision()
 	s.choose(neverSwept)
-	if err := s.releaseUnknownHolds(ctx); err != nil {
-		s.Logger.Warn("holds are released at the next sweep", "error", err)
-	}
 	s.readStates(ctx)
 	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {
 		return err
@@ -258,12 +248,12 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
-	if err := s.ReleaseHolds(ctx); err != nil {
-		s.Logger.Warn("holds are released at the next sweep", "error", err)
-	}
 	if s.unavailable != nil {
 		s.unread = map[string]error{}
 		return s.unavailable
+	}
+	if err := s.Holds.Reconcile(ctx, urgent); err != nil {
+		s.Logger.Warn("holds are released at the next sweep", "error", err)
 	}
 	s.end(head, losses)
 	if neverSwept {
@@ -314,9 +304,9 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 func (s *Sweeper) Begin(urgent bool) {
 	s.depth, s.probed, s.referrersAPI, s.unavailable, s.missing = regular, false, false, nil, nil
 	if urgent {
-		s.depth, s.listedHolds = whole, false
+		s.depth = whole
 	}
-	s.unreadBefore, s.unread, s.skipped, s.holds = s.unread, map[string]error{}, false, nil
+	s.unreadBefore, s.unread, s.skipped = s.unread, map[string]error{}, false
 	s.number++
 	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most)+len(s.calm))
 	s.pace = wait.NewPace(expected, s.Spread, s.Stale)

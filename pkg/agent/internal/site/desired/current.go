@@ -2,17 +2,24 @@ package desired
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// maxLatest bounds Current.Latest.
+const maxLatest = 30
+
 // Current are the images of a repository that a site must not lose to a retention rule.
 type Current struct {
 	Newest string          // the digest of the newest release that the group shows
 	Only   bool            // the group shows no other image
 	Live   map[string]bool // the digests that a rollout put there last
+	// Latest has the newest record of each of the newest images, newest first.
+	Latest []*catalogv1.Record
 }
 
 // Current returns the current images of a repository. The result is shared: read only.
@@ -22,14 +29,16 @@ func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
 
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest, live *catalogv1.Record
-	group, images := v.config.Group, map[string]bool{}
+	group, images := v.config.Group, map[string]*catalogv1.Record{}
 	byRollout := map[string]map[string]bool{}
 	for raw := range snap.Releases(repo) {
 		digest := catalog.ShownBy(raw, group)
 		if digest == "" || catalog.Expired(raw) || !v.KeepsIn(snap, catalog.RefOf(raw)) {
 			continue
 		}
-		images[digest] = true
+		if other := images[digest]; other == nil || catalog.CompareAge(raw, other) < 0 {
+			images[digest] = raw
+		}
 		if newest == nil || catalog.CompareAge(raw, newest) < 0 {
 			newest = raw
 		}
@@ -46,7 +55,9 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 		}
 	}
 	id, _ := lastRollout(live, group)
-	return Current{Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: byRollout[id]}
+	latest := slices.SortedFunc(maps.Values(images), catalog.CompareAge)
+	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
+	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: byRollout[id]}
 }
 
 // lastRollout returns the rollout that gave a group the image of a record, or "". The rank is 2 while the record has

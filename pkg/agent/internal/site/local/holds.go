@@ -22,14 +22,16 @@ const (
 	privateKeys = "hold-private/"
 )
 
-// immutableHold is the value in the store of a hold that a rule of the registry keeps from being released.
-const immutableHold = "immutable"
+// HoldState is what the store has of a hold. For one in the image's repository, a time stands for HoldPut.
+type HoldState string
 
-// The values in the store of a private hold.
+// The states.
 const (
-	holdBegun    = "begun"    // the registry may have parts of it
-	holdPut      = "put"      // the registry has accepted its tag
-	holdVerified = "verified" // it was read back, and can replace a hold in the image's repository
+	HoldAbsent    HoldState = ""
+	HoldBegun     HoldState = "begun"     // the registry may have parts of it: see also HoldBlobs
+	HoldPut       HoldState = "put"       // the registry has accepted its tag
+	holdVerified  HoldState = "verified"  // it was read back, and can replace a hold in the image's repository
+	HoldImmutable HoldState = "immutable" // a rule of the registry keeps it from being released
 )
 
 // HoldTag returns the tag that holds a digest in its own repository.
@@ -61,12 +63,12 @@ func holdKey(place, repo, digest string) string {
 }
 
 // holdState returns what the store has of a hold in a place; "" if there is none.
-func (r *Registry) holdState(place, repo, digest string) (string, error) {
+func (r *Registry) holdState(place, repo, digest string) (HoldState, error) {
 	value, err := r.Store.Value(holdKey(place, repo, digest))
 	if errors.Is(err, store.ErrNotFound) {
 		return "", nil
 	}
-	return string(value), err
+	return HoldState(value), err
 }
 
 // Hold keeps a manifest and everything under it in this site's registry, whatever its other tags show, until
@@ -114,13 +116,13 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 
 // BeginHold stores a hold before anything is put for it, so that nothing is left behind after a crash.
 func (r *Registry) BeginHold(place, repo, digest string) error {
-	value := holdBegun
+	value := HoldBegun
 	if place == repo {
-		value = time.Now().UTC().Format(time.RFC3339)
+		value = HoldState(time.Now().UTC().Format(time.RFC3339))
 	} else if state, err := r.holdState(place, repo, digest); state != "" || err != nil {
 		return err
 	}
-	return r.Store.PutValue(holdKey(place, repo, digest), []byte(value))
+	return r.setHoldState(place, repo, digest, value)
 }
 
 // TagHold puts the hold of a manifest in a place that has everything under it.
@@ -141,18 +143,66 @@ func (r *Registry) TagHold(ctx context.Context, place, repo, digest string, m re
 	if place == repo {
 		return nil
 	}
-	return r.NotePrivateHold(repo, digest)
+	return r.setHoldState(place, repo, digest, HoldPut)
 }
 
-// NotePrivateHold stores that the registry has a private hold.
-func (r *Registry) NotePrivateHold(repo, digest string) error {
-	return r.Store.PutValue(holdKey(registry.HeldRepository, repo, digest), []byte(holdPut))
+func (r *Registry) setHoldState(place, repo, digest string, state HoldState) error {
+	return r.Store.PutValue(holdKey(place, repo, digest), []byte(state))
+}
+
+// AdoptHold stores a private hold that the registry lists.
+func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
+	const place = registry.HeldRepository
+	shown, err := r.Observe(ctx, HoldRef(place, repo, digest))
+	if err != nil {
+		return err
+	}
+	if shown != digest {
+		return r.BeginHold(place, repo, digest)
+	}
+	return r.setHoldState(place, repo, digest, HoldPut)
+}
+
+// LoseHold stores that the registry no longer has the tag of a hold. Parts of a private one may be left.
+func (r *Registry) LoseHold(place, repo, digest string) error {
+	if place == repo {
+		return r.Store.PutValue(holdKey(place, repo, digest), nil)
+	}
+	return r.setHoldState(place, repo, digest, HoldBegun)
+}
+
+// NoteImmutableHold stores that a rule of the registry keeps a complete hold from being released.
+func (r *Registry) NoteImmutableHold(place, repo, digest string) error {
+	if has, err := r.HasHoldIn(place, repo, digest); !has {
+		return err
+	}
+	return r.setHoldState(place, repo, digest, HoldImmutable)
+}
+
+// Holds returns the private holds of this site, or the others, by "repository@digest".
+func (r *Registry) Holds(private bool) (map[string]HoldState, error) {
+	prefix := holdKeys
+	if private {
+		prefix = privateKeys
+	}
+	stored, err := r.Store.Values(prefix)
+	holds := make(map[string]HoldState, len(stored))
+	for key, value := range stored {
+		holds[key] = HoldState(value)
+	}
+	return holds, err
+}
+
+// HasHoldTag reports whether a tag in a team's repository is a hold of this site.
+func (r *Registry) HasHoldTag(ref catalog.Ref) bool {
+	has, _ := r.Store.HasValues(holdKeys + ref.Repository + "@sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix))
+	return has
 }
 
 // PlaceOf returns the repository in which to look for an image that may be held.
 func (r *Registry) PlaceOf(repo, digest string) string {
 	if r != nil {
-		if state, _ := r.holdState(registry.HeldRepository, repo, digest); state == holdPut || state == holdVerified {
+		if has, _ := r.HasHoldIn(registry.HeldRepository, repo, digest); has {
 			return registry.HeldRepository
 		}
 	}
@@ -169,7 +219,7 @@ func (r *Registry) HasHold(repo, digest string) (bool, error) {
 // HasHoldIn reports whether this site has put the hold of a digest in a place, as far as the store knows.
 func (r *Registry) HasHoldIn(place, repo, digest string) (bool, error) {
 	state, err := r.holdState(place, repo, digest)
-	return state != "" && state != holdBegun, err
+	return state != "" && state != HoldBegun, err
 }
 
 // HoldsAll reports whether a digest is held in a place with everything under it, as far as the store knows. A delivery
@@ -181,43 +231,11 @@ func (r *Registry) HoldsAll(place, repo, digest string) (bool, error) {
 	return r.Store.MayHold(place, digest)
 }
 
-// Holds returns the holds of this site as "repository@digest", each with whether it is immutable.
-func (r *Registry) Holds() (map[string]bool, error) {
-	holds, err := r.HoldsInRepositories()
-	private, privateErr := r.Store.Values(privateKeys)
-	for key := range private {
-		if _, both := holds[key]; !both {
-			holds[key] = false
-		}
-	}
-	return holds, errors.Join(err, privateErr)
-}
-
-// HoldsInRepositories is Holds without the private ones.
-func (r *Registry) HoldsInRepositories() (map[string]bool, error) {
-	stored, err := r.Store.Values(holdKeys)
-	holds := make(map[string]bool, len(stored))
-	for key, value := range stored {
-		holds[key] = string(value) == immutableHold
-	}
-	return holds, err
-}
-
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); unlessMissing(err) != nil {
 		return err
 	}
-	return r.ForgetHold(repo, digest)
-}
-
-// ForgetHold stores that a repository no longer has the hold of a digest. A private hold stays known.
-func (r *Registry) ForgetHold(repo, digest string) error {
-	return r.Store.PutValue(holdKey(repo, repo, digest), nil)
-}
-
-// NoteImmutableHold stores that a rule of the registry keeps a hold from being released.
-func (r *Registry) NoteImmutableHold(repo, digest string) error {
-	return r.Store.PutValue(holdKey(repo, repo, digest), []byte(immutableHold))
+	return r.LoseHold(repo, repo, digest)
 }
 
 func unlessMissing(err error) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -23,16 +24,24 @@ const (
 
 // OwnManifest returns an empty image that has annotations, which are given as pairs of a label and a value.
 func OwnManifest(annotations ...string) registry.Manifest {
-	var pairs []string
+	return ownManifest(map[string]int64{registry.DigestOf([]byte(EmptyLayer)): int64(len(EmptyLayer))}, annotations...)
+}
+
+// ownManifest is OwnManifest with some blobs as its layers, given by their sizes.
+func ownManifest(blobs map[string]int64, annotations ...string) registry.Manifest {
+	var layers, pairs []string
 	for pair := range slices.Chunk(annotations, 2) {
 		pairs = append(pairs, fmt.Sprintf("%q:%q", pair[0], pair[1]))
 	}
-	describe := func(mediaType, blob string) string {
-		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, registry.DigestOf([]byte(blob)), len(blob))
+	describe := func(mediaType, digest string, size int64) string {
+		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, digest, size)
 	}
+	for _, digest := range slices.Sorted(maps.Keys(blobs)) {
+		layers = append(layers, describe("application/vnd.oci.image.layer.v1.tar+gzip", digest, blobs[digest]))
+	}
+	config := describe("application/vnd.oci.image.config.v1+json", registry.DigestOf([]byte(ownConfig)), int64(len(ownConfig)))
 	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%s}}`,
-		registry.MediaTypeOCIManifest, describe("application/vnd.oci.image.config.v1+json", ownConfig),
-		describe("application/vnd.oci.image.layer.v1.tar+gzip", EmptyLayer), strings.Join(pairs, ","))
+		registry.MediaTypeOCIManifest, config, strings.Join(layers, ","), strings.Join(pairs, ","))
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 

@@ -41,18 +41,23 @@ func (r *Registry) PlaceFor(ctx context.Context, repo, digest string) (string, e
 	if wanted, err := r.WantsPrivate(repo, digest); !wanted || err != nil {
 		return repo, err
 	}
-	r.private.mu.Lock()
-	err, at := r.private.refusal, r.private.at
-	r.private.mu.Unlock()
-	if time.Since(at) >= privateMemory {
-		if err = r.TryPrivateHolds(ctx); isTemporary(err) {
-			return repo, err
-		}
-	}
-	if err != nil {
-		return repo, nil //nolint:nilerr // doctor reports it
+	if allowed, err := r.allowsPrivate(ctx); !allowed {
+		return repo, err
 	}
 	return registry.HeldRepository, nil
+}
+
+// allowsPrivate reports whether the registry allows private holds. doctor reports why it does not.
+func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
+	r.private.mu.Lock()
+	refusal, at := r.private.refusal, r.private.at
+	r.private.mu.Unlock()
+	if time.Since(at) >= privateMemory {
+		if refusal = r.TryPrivateHolds(ctx); isTemporary(refusal) {
+			return false, refusal
+		}
+	}
+	return refusal == nil, nil
 }
 
 // NeverPrivate reports whether an error means that the registry can't keep anything private, whatever its settings: it
@@ -227,21 +232,16 @@ func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 			err = r.verifyParts(ctx, place, parts)
 		}
 		if err == nil {
-			err = r.Store.PutValue(holdKey(place, repo, digest), []byte(holdVerified))
+			err = r.setHoldState(place, repo, digest, holdVerified)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if now, err := r.Observe(ctx, HoldRef(place, repo, digest)); err != nil || now != digest {
-		return errors.Join(err, r.LosePrivateHold(repo, digest))
+		return errors.Join(err, r.LoseHold(place, repo, digest))
 	}
 	return r.releaseInRepository(ctx, repo, digest)
-}
-
-// LosePrivateHold stores that the registry has lost the tag of a private hold.
-func (r *Registry) LosePrivateHold(repo, digest string) error {
-	return r.Store.PutValue(holdKey(registry.HeldRepository, repo, digest), []byte(holdBegun))
 }
 
 // Restore puts a privately held image back into its repository, without a tag.

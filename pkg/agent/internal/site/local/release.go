@@ -24,24 +24,30 @@ type Releaser struct {
 // Releaser returns a Releaser for one pass.
 func (r *Registry) Releaser() *Releaser { return &Releaser{Registry: r} }
 
-// Release removes the hold of a digest, wherever it is. It is no error if there is none. It also works in shadow mode:
-// what Harbor has again, it would copy to other registries.
-func (r *Releaser) Release(ctx context.Context, repo, digest string) error {
-	ctx = registry.ForCleanup(ctx)
-	state, err := r.holdState(registry.HeldRepository, repo, digest)
-	if state != "" {
-		err = r.ReleasePrivate(ctx, repo, digest)
+// Release removes the holds of a digest, wherever they are. It is no error if there is none.
+func (r *Releaser) Release(ctx context.Context, repo, digest string) (failed error) {
+	for _, place := range []string{registry.HeldRepository, repo} {
+		state, err := r.holdState(place, repo, digest)
+		if state != HoldAbsent {
+			err = r.ReleaseIn(ctx, place, repo, digest)
+		}
+		failed = errors.Join(failed, err)
 	}
-	own, ownErr := r.holdState(repo, repo, digest)
-	if own != "" {
-		ownErr = r.releaseInRepository(ctx, repo, digest)
-	}
-	return errors.Join(err, ownErr)
+	return failed
 }
 
-// ReleasePrivate removes a private hold, also one that the store does not know. No retention rule cleans up in its
-// repository, so it deletes the manifests that no other hold needs.
-func (r *Releaser) ReleasePrivate(ctx context.Context, repo, digest string) error {
+// ReleaseIn removes a hold, also one that the store does not know. It also works in shadow mode, since Harbor's replication
+// would copy the hold to other registries.
+func (r *Releaser) ReleaseIn(ctx context.Context, place, repo, digest string) error {
+	if ctx = registry.ForCleanup(ctx); place == repo {
+		return r.releaseInRepository(ctx, repo, digest)
+	}
+	return r.releasePrivate(ctx, repo, digest)
+}
+
+// releasePrivate removes a private hold. No retention rule cleans up in its repository, so it also deletes
+// the manifests that no other hold needs.
+func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) error {
 	if err := r.private.tags.Lock(ctx); err != nil {
 		return err
 	}
@@ -51,6 +57,9 @@ func (r *Releaser) ReleasePrivate(ctx context.Context, repo, digest string) erro
 	}
 	hold := HoldRef(registry.HeldRepository, repo, digest)
 	if manifests, ok := r.tags[hold.Tag]; ok {
+		if err := r.deleteBlobList(ctx, repo, digest); isTemporary(err) {
+			return err
+		}
 		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
 			return err
 		}

@@ -25,7 +25,7 @@ func (r *Registry) blobsOf(digest string) map[string]int64 {
 
 // HeldBytes returns how many bytes of a project are there only because of holds in its repositories.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (n int64) {
-	holds, _ := r.HoldsInRepositories()
+	holds, _ := r.Holds(false)
 	held, repos := map[string]int64{}, map[string]bool{}
 	for key := range holds {
 		if repo, digest, _ := strings.Cut(key, "@"); naming.ProjectOf(r.Store.Name(repo)) == project {

@@ -146,3 +146,11 @@ func (t *Table) endReceiving() {
 func (t *Table) Rejoin() {
 	t.editAll(func(_ catalog.Ref, e *entry) { e.aside = e.aside && e.pending.GetState() != Failed })
 }
+
+// AwaitsOlder reports whether a release that is older than a record is on its way.
+func (t *Table) AwaitsOlder(record *catalogv1.Record) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	first := t.firstFrom(record.GetRepository())
+	return first != nil && first.repository == record.GetRepository() && first.Compare(catalog.AgeOf(record)) > 0
+}

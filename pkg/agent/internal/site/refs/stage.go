@@ -28,7 +28,7 @@ const (
 	Wanted
 	// Disputed: it is held, since it lost a conflict that is not resolved.
 	Disputed
-	// Staged: it is held, since a wave, a rollback or the end of a freeze may move a tag to it.
+	// Staged: it is held, since it waits for its tag, or a wave, a rollback or the end of a freeze may move a tag to it.
 	Staged
 	// Signing: it is held, since it is a signature of a held image.
 	Signing
@@ -116,7 +116,9 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 			return Staged, nil
 		}
 		st, err := t.Stored(ref)
-		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest {
+		p := t.Pending(ref)
+		lost := p != nil && !isLeft(p.GetState()) && p.GetDigest() != digest // it is delivered again
+		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest || lost {
 			return Staged, err
 		}
 	}
@@ -141,12 +143,13 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 
 // HoldsPrivately reports whether the hold of an image belongs into fanout's own repository.
 func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
-	view := t.deps.Desired
-	if may := view.MayHoldPrivately(); !may || view.StagesPrivately() {
-		return may, nil
-	}
-	stage, err := t.Stage(view.Catalog(), repo, digest)
-	return stage != Staged, err
+	stage, err := t.Stage(t.deps.Desired.Catalog(), repo, digest)
+	return t.BelongsPrivate(stage), err
+}
+
+// BelongsPrivate is HoldsPrivately for a stage.
+func (t *Table) BelongsPrivate(s Stage) bool {
+	return t.deps.Desired.MayHoldPrivately() && (t.deps.Desired.StagesPrivately() || s != Staged)
 }
 
 // MustStayPrivate reports whether an image must stay out of its repository for now, whatever becomes of fanout's own: it

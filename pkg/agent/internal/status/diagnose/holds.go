@@ -54,7 +54,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		return ok(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
-	if left, _ := d.Registry.HoldsInRepositories(); len(left) > 0 {
+	if left, _ := d.Registry.Holds(false); len(left) > 0 {
 		return ok(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")
 	}

@@ -116,7 +116,7 @@ func isSignature(tag string) bool {
 
 // holdTags returns the teams' repositories that have tags of holds.
 func (d *Doctor) holdTags() map[string]bool {
-	holds, _ := d.Registry.HoldsInRepositories() // other checks report a store that fails
+	holds, _ := d.Registry.Holds(false) // other checks report a store that fails
 	repositories := map[string]bool{}
 	for hold := range holds {
 		repo, _, _ := strings.Cut(hold, "@")

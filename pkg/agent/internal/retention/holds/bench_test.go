@@ -1,4 +1,4 @@
-package sweep
+package holds
 
 import (
 	"context"
@@ -21,11 +21,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // rootNode is a member whose catalog is always current.
-type rootNode struct{ Node }
+type rootNode struct{}
 
+func (rootNode) Roster() tree.Roster        { return tree.Roster{} }
 func (rootNode) Sync(context.Context) error { return nil }
 
 // BenchmarkReleaseHolds releases the private holds of the tags of one repository, which were all deleted long ago. The
@@ -65,8 +67,8 @@ func releaseHolds(b *testing.B, n int) {
 	must(err)
 	site := parttest.New(b, &config.Config{Site: "hq-a", Group: "hq"})
 	site.Desired.Few = n // so that one sweep examines all
-	s := &Sweeper{Deps: Deps{Config: site.Config, Desired: site.Desired, Refs: site.Refs, Node: rootNode{},
-		Registry: &local.Registry{Client: client, Store: site.Store, Logger: site.Logger}}}
+	s := &Reconciler{Config: site.Config, Desired: site.Desired, Refs: site.Refs, Node: rootNode{},
+		Registry: &local.Registry{Client: client, Store: site.Store, Logger: site.Logger}}
 	apply := func(c *catalogv1.Change) {
 		at := timestamppb.New(time.Now().AddDate(-1, 0, 0))
 		must(site.Catalog.Apply(&catalogv1.Command{Time: at, Changes: []*catalogv1.Change{c}})[0].Err)
@@ -83,9 +85,9 @@ func releaseHolds(b *testing.B, n int) {
 			Expect: 2*i + 1, Repository: "app", Tag: tag}}})
 	}
 	requests.Store(0)
-	cputime.Report(b, "release", func() { must(s.ReleaseHolds(b.Context())) })
+	cputime.Report(b, "release", func() { must(s.Reconcile(b.Context(), false)) })
 	b.ReportMetric(float64(requests.Load()), "requests")
-	if left, err := s.Registry.Holds(); len(left) > 0 || err != nil {
+	if left, err := s.Registry.Holds(true); len(left) > 0 || err != nil {
 		b.Fatalf("%d holds are left: %v", len(left), err)
 	}
 }

@@ -1,4 +1,4 @@
-package keeper
+package holds
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -25,6 +26,7 @@ var errNotSwept = errors.New("the registry was not swept yet")
 // Collection tells the garbage collection of the embedded registry what is needed.
 type Collection struct {
 	Desired *desired.View
+	Refs    *refs.Table
 	Names   *naming.Names
 	Store   *store.Store
 	Checks  *local.Checks
@@ -33,7 +35,7 @@ type Collection struct {
 }
 
 // Keep returns the digests that the embedded registry must not collect from a repository, whatever
-// its tags show: everything under the catalog's records, and under deliveries in progress. So a delivery that
+// its tags show: the images that this site wants or holds, and under deliveries in progress. So a delivery that
 // takes longer than the grace period, with breaks and restarts, finds what it has put there.
 func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	repo, _ = c.Names.CatalogName(repo)
@@ -58,14 +60,21 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		records = snap.Marked() // staged content has no tag there until all of it has arrived
 	}
 	for rec := range records {
-		if catalog.Tombstone(rec) || catalog.Expired(rec) || held && len(rec.GetReleases()) == 0 {
+		if catalog.Tombstone(rec) || held && len(rec.GetReleases()) == 0 {
 			continue
 		}
-		for _, root := range desired.Roots(rec) {
-			keep[root.GetDigest()] = true
-			// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows
-			// all of it.
-			_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+		for _, t := range catalog.Content(rec) {
+			stage, err := c.Refs.Stage(snap, rec.GetRepository(), t.Descriptor.GetDigest())
+			if err != nil {
+				return nil, err
+			} else if stage < refs.Wanted {
+				continue
+			}
+			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				keep[root.GetDigest()] = true
+				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
+				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+			}
 		}
 	}
 	c.Underway(repo, keep)

@@ -1,0 +1,42 @@
+package deliver
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+)
+
+// A registry collects blobs that no manifest names, and Harbor does so after two hours. So a delivery holds what has arrived
+// if it takes long, or ends without its tag.
+
+const (
+	// holdEvery is how often a running delivery holds what has arrived.
+	holdEvery = 30 * time.Minute
+	// leastHeld is the size from which blobs are worth the requests of a hold.
+	leastHeld = 1 << 20
+)
+
+// holdArrived holds the blobs that the registry has of the image, if enough of them are new. A failure only costs bytes.
+func (d *delivery) holdArrived(ctx context.Context) {
+	if d.unheld.Load() < leastHeld || !d.site.Desired.MayHoldPrivately() {
+		return
+	}
+	d.unheld.Store(0)
+	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.rec.GetTarget().GetDigest(), d.blobSizes); err != nil {
+		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
+	}
+}
+
+// holdMeanwhile calls holdArrived from time to time, until stop is called.
+func (d *delivery) holdMeanwhile(ctx context.Context) (stop func()) {
+	ticking, cancel := context.WithCancel(ctx)
+	var holding sync.WaitGroup
+	holding.Go(func() {
+		for wait.Sleep(ticking, holdEvery) {
+			d.holdArrived(ctx)
+		}
+	})
+	return func() { cancel(); holding.Wait() }
+}
