@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"bytes"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -143,11 +144,14 @@ func TestPackages_Scripts(t *testing.T) {
 		{"postinstall.sh 2", "x", "daemon-reload\ntry-restart fanoutd.service\n"},
 	} {
 		h.run(`sh -c "rm -f /root/*; test -z '` + tt.enabled + `' || touch /root/enabled"`)
-		directory, err := filepath.Abs("../deploy/packages")
+		name, args, _ := strings.Cut(tt.script, " ")
+		script, err := os.ReadFile(filepath.Join("..", "deploy", "packages", name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if out, err := command(h, "sh "+filepath.Join(directory, tt.script)).CombinedOutput(); err != nil {
+		sh := command(h, "sh -s "+args) // the host does not see a clone below /root or /var
+		sh.Stdin = bytes.NewReader(script)
+		if out, err := sh.CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", tt.script, err, out)
 		}
 		if got := h.run(`sh -c "touch /root/calls; cat /root/calls"`); got != tt.want {
