@@ -664,7 +664,9 @@ type PublishResponse struct {
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	// sites_wanted is how many sites must have the image. It is set only if the agent follows the request's goal.
 	// Then sites, delivered, failed and left count as the goal says.
-	SitesWanted   uint32 `protobuf:"varint,40,opt,name=sites_wanted,json=sitesWanted,proto3" json:"sites_wanted,omitempty"`
+	SitesWanted uint32 `protobuf:"varint,40,opt,name=sites_wanted,json=sitesWanted,proto3" json:"sites_wanted,omitempty"`
+	// urgent means that the image is sent before all other content. An older agent says that only in message.
+	Urgent        bool `protobuf:"varint,41,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -837,6 +839,13 @@ func (x *PublishResponse) GetSitesWanted() uint32 {
 		return x.SitesWanted
 	}
 	return 0
+}
+
+func (x *PublishResponse) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 // TreeRequest selects a subtree.
@@ -11371,7 +11380,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vmin_percent\x18\x03 \x01(\rR\n" +
 	"minPercent\x12!\n" +
 	"\fskip_offline\x18\x04 \x01(\bR\vskipOffline\x12\x16\n" +
-	"\x06staged\x18\x05 \x01(\bR\x06staged\"\x92\x05\n" +
+	"\x06staged\x18\x05 \x01(\bR\x06staged\"\xaa\x05\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -11394,7 +11403,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bimage_id\x18\x1e \x01(\tR\aimageId\x12\x18\n" +
 	"\aoutcome\x18\x1f \x01(\tR\aoutcome\x12=\n" +
 	"\fpinned_until\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12!\n" +
-	"\fsites_wanted\x18( \x01(\rR\vsitesWanted\"9\n" +
+	"\fsites_wanted\x18( \x01(\rR\vsitesWanted\x12\x16\n" +
+	"\x06urgent\x18) \x01(\bR\x06urgent\"9\n" +
 	"\vTreeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\"\xa8\x03\n" +

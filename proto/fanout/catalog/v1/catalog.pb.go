@@ -27,6 +27,67 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Obstacle is what keeps a rollout from changing a group, if a decision depends on it.
+type Obstacle int32
+
+const (
+	// OBSTACLE_UNSPECIFIED means that there is only the text of the reason, as before feature level 6.
+	Obstacle_OBSTACLE_UNSPECIFIED Obstacle = 0
+	// OBSTACLE_NONE means that none of the values below applies.
+	Obstacle_OBSTACLE_NONE Obstacle = 1
+	// OBSTACLE_BUDGET means that a budget stops the content. That time does not count for the deadline.
+	Obstacle_OBSTACLE_BUDGET Obstacle = 2
+	// OBSTACLE_FREEZE means that the group, or one above it, is frozen.
+	Obstacle_OBSTACLE_FREEZE Obstacle = 3
+	// OBSTACLE_SHADOW means that all sites of the group are in shadow mode.
+	Obstacle_OBSTACLE_SHADOW Obstacle = 4
+)
+
+// Enum value maps for Obstacle.
+var (
+	Obstacle_name = map[int32]string{
+		0: "OBSTACLE_UNSPECIFIED",
+		1: "OBSTACLE_NONE",
+		2: "OBSTACLE_BUDGET",
+		3: "OBSTACLE_FREEZE",
+		4: "OBSTACLE_SHADOW",
+	}
+	Obstacle_value = map[string]int32{
+		"OBSTACLE_UNSPECIFIED": 0,
+		"OBSTACLE_NONE":        1,
+		"OBSTACLE_BUDGET":      2,
+		"OBSTACLE_FREEZE":      3,
+		"OBSTACLE_SHADOW":      4,
+	}
+)
+
+func (x Obstacle) Enum() *Obstacle {
+	p := new(Obstacle)
+	*p = x
+	return p
+}
+
+func (x Obstacle) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Obstacle) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[0].Descriptor()
+}
+
+func (Obstacle) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[0]
+}
+
+func (x Obstacle) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Obstacle.Descriptor instead.
+func (Obstacle) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{0}
+}
+
 // Kind is the reason for a cover.
 type Cover_Kind int32
 
@@ -68,11 +129,11 @@ func (x Cover_Kind) String() string {
 }
 
 func (Cover_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_catalog_v1_catalog_proto_enumTypes[0].Descriptor()
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[1].Descriptor()
 }
 
 func (Cover_Kind) Type() protoreflect.EnumType {
-	return &file_fanout_catalog_v1_catalog_proto_enumTypes[0]
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[1]
 }
 
 func (x Cover_Kind) Number() protoreflect.EnumNumber {
@@ -193,11 +254,11 @@ func (x RolloutStep_Kind) String() string {
 }
 
 func (RolloutStep_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_catalog_v1_catalog_proto_enumTypes[1].Descriptor()
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[2].Descriptor()
 }
 
 func (RolloutStep_Kind) Type() protoreflect.EnumType {
-	return &file_fanout_catalog_v1_catalog_proto_enumTypes[1]
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[2]
 }
 
 func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
@@ -6986,7 +7047,9 @@ type RolloutGroup struct {
 	Waited *durationpb.Duration `protobuf:"bytes,11,opt,name=waited,proto3" json:"waited,omitempty"`
 	// receipts confirm which sites got the release or have returned to what they had before, sorted by site.
 	// They stay even if the site gets something else later.
-	Receipts      []*RolloutReceipt `protobuf:"bytes,12,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	Receipts []*RolloutReceipt `protobuf:"bytes,12,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	// obstacle is what programs need to know of reason. Feature level 6.
+	Obstacle      Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7105,6 +7168,13 @@ func (x *RolloutGroup) GetReceipts() []*RolloutReceipt {
 	return nil
 }
 
+func (x *RolloutGroup) GetObstacle() Obstacle {
+	if x != nil {
+		return x.Obstacle
+	}
+	return Obstacle_OBSTACLE_UNSPECIFIED
+}
+
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
 type RolloutReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7200,7 +7270,10 @@ type RolloutStep struct {
 	// returned_by is the ID of the rollout whose rollback returned refs, in a step of KIND_BACK.
 	ReturnedBy string `protobuf:"bytes,13,opt,name=returned_by,json=returnedBy,proto3" json:"returned_by,omitempty"`
 	// lost_right is as in SteerRollout, in a step of KIND_PAUSED.
-	LostRight     string `protobuf:"bytes,14,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
+	LostRight string `protobuf:"bytes,14,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
+	// reason is the part of text that says why a person steered the rollout, or why it stopped or went back.
+	// Feature level 6.
+	Reason        string `protobuf:"bytes,15,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7301,6 +7374,13 @@ func (x *RolloutStep) GetReturnedBy() string {
 func (x *RolloutStep) GetLostRight() string {
 	if x != nil {
 		return x.LostRight
+	}
+	return ""
+}
+
+func (x *RolloutStep) GetReason() string {
+	if x != nil {
+		return x.Reason
 	}
 	return ""
 }
@@ -7644,7 +7724,9 @@ type ObservedGroup struct {
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// sites are the sites that match the catalog, if that can be a result of the rollout. They are sorted by
 	// name.
-	Sites         []string `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
+	Sites []string `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
+	// obstacle is what programs need to know of reason. The catalog ignores it below feature level 6.
+	Obstacle      Obstacle `protobuf:"varint,5,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7705,6 +7787,13 @@ func (x *ObservedGroup) GetSites() []string {
 		return x.Sites
 	}
 	return nil
+}
+
+func (x *ObservedGroup) GetObstacle() Obstacle {
+	if x != nil {
+		return x.Obstacle
+	}
+	return Obstacle_OBSTACLE_UNSPECIFIED
 }
 
 // ObservedCheck is one attempt of a check.
@@ -9015,7 +9104,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xa6\x03\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xdf\x03\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -9029,13 +9118,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\acounted\x18\n" +
 	" \x01(\bR\acounted\x121\n" +
 	"\x06waited\x18\v \x01(\v2\x19.google.protobuf.DurationR\x06waited\x12=\n" +
-	"\breceipts\x18\f \x03(\v2!.fanout.catalog.v1.RolloutReceiptR\breceipts\"\x92\x01\n" +
+	"\breceipts\x18\f \x03(\v2!.fanout.catalog.v1.RolloutReceiptR\breceipts\x127\n" +
+	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04back\x18\x03 \x01(\bR\x04back\x12,\n" +
 	"\x03got\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xde\x05\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xf6\x05\n" +
 	"\vRolloutStep\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x12\n" +
@@ -9050,7 +9140,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vreturned_by\x18\r \x01(\tR\n" +
 	"returnedBy\x12\x1d\n" +
 	"\n" +
-	"lost_right\x18\x0e \x01(\tR\tlostRight\"\x9e\x03\n" +
+	"lost_right\x18\x0e \x01(\tR\tlostRight\x12\x16\n" +
+	"\x06reason\x18\x0f \x01(\tR\x06reason\"\x9e\x03\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fKIND_STARTED\x10\x01\x12!\n" +
@@ -9101,12 +9192,13 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"i\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xa2\x01\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05sites\x18\x04 \x03(\tR\x05sites\"\xe5\x01\n" +
+	"\x05sites\x18\x04 \x03(\tR\x05sites\x127\n" +
+	"\bobstacle\x18\x05 \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -9162,7 +9254,13 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\tSetFreeze\x121\n" +
 	"\x06freeze\x18\x01 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\"F\n" +
 	"\x0fSetFreezesAbove\x123\n" +
-	"\afreezes\x18\x01 \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezesB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
+	"\afreezes\x18\x01 \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes*v\n" +
+	"\bObstacle\x12\x18\n" +
+	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
+	"\x0fOBSTACLE_BUDGET\x10\x02\x12\x13\n" +
+	"\x0fOBSTACLE_FREEZE\x10\x03\x12\x13\n" +
+	"\x0fOBSTACLE_SHADOW\x10\x04B?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_fanout_catalog_v1_catalog_proto_rawDescOnce sync.Once
@@ -9176,327 +9274,330 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_catalog_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
-	(Cover_Kind)(0),               // 0: fanout.catalog.v1.Cover.Kind
-	(RolloutStep_Kind)(0),         // 1: fanout.catalog.v1.RolloutStep.Kind
-	(*Descriptor)(nil),            // 2: fanout.catalog.v1.Descriptor
-	(*Record)(nil),                // 3: fanout.catalog.v1.Record
-	(*Lifecycle)(nil),             // 4: fanout.catalog.v1.Lifecycle
-	(*Index)(nil),                 // 5: fanout.catalog.v1.Index
-	(*Position)(nil),              // 6: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 7: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 8: fanout.catalog.v1.Subscription
-	(*TagFilter)(nil),             // 9: fanout.catalog.v1.TagFilter
-	(*TagRule)(nil),               // 10: fanout.catalog.v1.TagRule
-	(*KeepRule)(nil),              // 11: fanout.catalog.v1.KeepRule
-	(*Partial)(nil),               // 12: fanout.catalog.v1.Partial
-	(*Holding)(nil),               // 13: fanout.catalog.v1.Holding
-	(*Scope)(nil),                 // 14: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 15: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 16: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 17: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 18: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 19: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 20: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 21: fanout.catalog.v1.Command
-	(*Change)(nil),                // 22: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 23: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 24: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 25: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 26: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 27: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 28: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 29: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 30: fanout.catalog.v1.Import
-	(*Shed)(nil),                  // 31: fanout.catalog.v1.Shed
-	(*ResyncProgress)(nil),        // 32: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 33: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 34: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 35: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 36: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 37: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 38: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 39: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 40: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 41: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 42: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 43: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 44: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 45: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 46: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 47: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 48: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 49: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 50: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 51: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 52: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 53: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 54: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 55: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 56: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 57: fanout.catalog.v1.Check
-	(*Window)(nil),                // 58: fanout.catalog.v1.Window
-	(*Release)(nil),               // 59: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 60: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 61: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 62: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 63: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 64: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 65: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 66: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 67: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 68: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 69: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 70: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 71: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 72: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 73: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 74: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 75: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 76: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 77: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 78: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 79: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 80: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 81: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 82: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 83: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 84: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 85: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 86: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 87: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 88: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 89: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 90: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 91: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 92: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 93: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 94: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 95: google.protobuf.Duration
-	(*Signature)(nil),             // 96: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 97: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 98: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 99: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 100: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 101: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 102: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 103: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 104: fanout.catalog.v1.SetRateOverride
-	(*Access)(nil),                // 105: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 106: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 107: fanout.catalog.v1.RateOverride
+	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
+	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
+	(RolloutStep_Kind)(0),         // 2: fanout.catalog.v1.RolloutStep.Kind
+	(*Descriptor)(nil),            // 3: fanout.catalog.v1.Descriptor
+	(*Record)(nil),                // 4: fanout.catalog.v1.Record
+	(*Lifecycle)(nil),             // 5: fanout.catalog.v1.Lifecycle
+	(*Index)(nil),                 // 6: fanout.catalog.v1.Index
+	(*Position)(nil),              // 7: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 8: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 9: fanout.catalog.v1.Subscription
+	(*TagFilter)(nil),             // 10: fanout.catalog.v1.TagFilter
+	(*TagRule)(nil),               // 11: fanout.catalog.v1.TagRule
+	(*KeepRule)(nil),              // 12: fanout.catalog.v1.KeepRule
+	(*Partial)(nil),               // 13: fanout.catalog.v1.Partial
+	(*Holding)(nil),               // 14: fanout.catalog.v1.Holding
+	(*Scope)(nil),                 // 15: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 16: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 17: fanout.catalog.v1.GroupSettings
+	(*PublishSettings)(nil),       // 18: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 19: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 20: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 21: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 22: fanout.catalog.v1.Command
+	(*Change)(nil),                // 23: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 24: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 25: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 26: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 27: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 28: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 29: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 30: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 31: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 32: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 33: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 34: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 35: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 36: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 37: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 38: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 39: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 40: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 41: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 42: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 43: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 44: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 45: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 46: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 47: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 48: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 49: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 50: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 51: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 52: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 53: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 54: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 55: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 56: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 57: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 58: fanout.catalog.v1.Check
+	(*Window)(nil),                // 59: fanout.catalog.v1.Window
+	(*Release)(nil),               // 60: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 61: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 62: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 63: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 64: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 65: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 66: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 67: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 68: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 69: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 70: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 71: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 72: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 73: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 74: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 75: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 76: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 77: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 78: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 79: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 80: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 81: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 82: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 83: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 84: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 85: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 86: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 87: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 88: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 89: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 90: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 91: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 92: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 93: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 94: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 95: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 96: google.protobuf.Duration
+	(*Signature)(nil),             // 97: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 98: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 99: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 100: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 101: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 102: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 103: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 104: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 105: fanout.catalog.v1.SetRateOverride
+	(*Access)(nil),                // 106: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 107: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 108: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
-	2,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	94,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	94,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	59,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	95,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	96,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
-	4,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	94,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	94,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	94,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
-	5,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	94,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	6,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	9,   // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	10,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	9,   // 16: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	9,   // 17: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
-	14,  // 18: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
-	12,  // 19: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
-	8,   // 20: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	91,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	8,   // 22: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	17,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	18,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	95,  // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	92,  // 26: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	14,  // 27: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	20,  // 28: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	11,  // 29: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	94,  // 30: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	22,  // 31: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	26,  // 32: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	27,  // 33: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	29,  // 34: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	30,  // 35: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	34,  // 36: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	35,  // 37: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	36,  // 38: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	37,  // 39: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	38,  // 40: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	39,  // 41: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	41,  // 42: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	42,  // 43: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	47,  // 44: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	48,  // 45: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	44,  // 46: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	46,  // 47: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	75,  // 48: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	76,  // 49: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	77,  // 50: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	85,  // 51: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	89,  // 52: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	90,  // 53: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	25,  // 54: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	97,  // 55: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	23,  // 56: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	98,  // 57: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	99,  // 58: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	100, // 59: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	101, // 60: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	102, // 61: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	82,  // 62: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	84,  // 63: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	87,  // 64: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	45,  // 65: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	31,  // 66: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	103, // 67: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	104, // 68: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	24,  // 69: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	3,   // 70: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	2,   // 71: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 72: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	94,  // 73: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	94,  // 74: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	28,  // 75: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	94,  // 76: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	2,   // 77: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 78: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	6,   // 79: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	7,   // 80: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	14,  // 81: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	12,  // 82: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	6,   // 83: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	14,  // 84: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	6,   // 85: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	14,  // 86: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	15,  // 87: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	16,  // 88: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	19,  // 89: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	2,   // 90: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	94,  // 91: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	94,  // 92: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	94,  // 93: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	40,  // 94: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	94,  // 95: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	3,   // 96: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	19,  // 97: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	7,   // 98: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	61,  // 99: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	60,  // 100: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	86,  // 101: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	65,  // 102: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	50,  // 103: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	3,   // 104: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	15,  // 105: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	19,  // 106: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	52,  // 107: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	51,  // 108: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	40,  // 109: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	43,  // 110: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	61,  // 111: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	81,  // 112: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	6,   // 113: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	7,   // 114: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	94,  // 115: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	16,  // 116: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	14,  // 117: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	60,  // 118: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	86,  // 119: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	86,  // 120: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	32,  // 121: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	33,  // 122: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	105, // 123: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	106, // 124: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	83,  // 125: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	65,  // 126: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	81,  // 127: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	67,  // 128: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	107, // 129: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	12,  // 130: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	54,  // 131: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	95,  // 132: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	55,  // 133: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	55,  // 134: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	58,  // 135: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	95,  // 136: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	93,  // 137: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	56,  // 138: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	57,  // 139: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	95,  // 140: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	95,  // 141: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	2,   // 142: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 143: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	95,  // 144: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	62,  // 145: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	53,  // 146: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	68,  // 147: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	72,  // 148: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	94,  // 149: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	94,  // 150: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	74,  // 151: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	64,  // 152: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	66,  // 153: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	62,  // 154: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	2,   // 155: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	2,   // 156: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	63,  // 157: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	0,   // 158: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	94,  // 159: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	64,  // 160: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	94,  // 161: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	94,  // 162: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	69,  // 163: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	66,  // 164: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	94,  // 165: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	94,  // 166: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	95,  // 167: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	70,  // 168: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	69,  // 169: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	94,  // 170: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	95,  // 171: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	95,  // 172: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	94,  // 173: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	71,  // 174: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	94,  // 175: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	94,  // 176: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	94,  // 177: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	95,  // 178: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	73,  // 179: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	94,  // 180: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	94,  // 181: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	94,  // 182: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	1,   // 183: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	61,  // 184: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	79,  // 185: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	80,  // 186: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	95,  // 187: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	78,  // 188: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	95,  // 189: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	71,  // 190: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	94,  // 191: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	81,  // 192: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	94,  // 193: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	60,  // 194: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	60,  // 195: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	94,  // 196: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	94,  // 197: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	87,  // 198: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	94,  // 199: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	88,  // 200: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	86,  // 201: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	86,  // 202: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	203, // [203:203] is the sub-list for method output_type
-	203, // [203:203] is the sub-list for method input_type
-	203, // [203:203] is the sub-list for extension type_name
-	203, // [203:203] is the sub-list for extension extendee
-	0,   // [0:203] is the sub-list for field type_name
+	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
+	95,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	95,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	60,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	96,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	97,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	5,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
+	95,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	95,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	95,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
+	95,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	7,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	10,  // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	11,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	10,  // 16: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	10,  // 17: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	15,  // 18: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 19: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	9,   // 20: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	92,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	9,   // 22: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	18,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	19,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	96,  // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	93,  // 26: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	15,  // 27: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	21,  // 28: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	12,  // 29: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	95,  // 30: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	23,  // 31: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	27,  // 32: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	28,  // 33: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	30,  // 34: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	31,  // 35: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	35,  // 36: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	36,  // 37: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	37,  // 38: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	38,  // 39: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	39,  // 40: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	40,  // 41: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	42,  // 42: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	43,  // 43: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	48,  // 44: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	49,  // 45: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	45,  // 46: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	47,  // 47: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	76,  // 48: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	77,  // 49: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	78,  // 50: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	86,  // 51: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	90,  // 52: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	91,  // 53: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	26,  // 54: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	98,  // 55: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	24,  // 56: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	99,  // 57: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	100, // 58: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	101, // 59: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	102, // 60: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	103, // 61: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	83,  // 62: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	85,  // 63: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	88,  // 64: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	46,  // 65: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	32,  // 66: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	104, // 67: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	105, // 68: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	25,  // 69: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 70: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 71: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 72: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	95,  // 73: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	95,  // 74: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	29,  // 75: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	95,  // 76: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 77: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 78: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 79: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 80: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 81: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 82: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	7,   // 83: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 84: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 85: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 86: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 87: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 88: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	20,  // 89: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 90: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	95,  // 91: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	95,  // 92: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	95,  // 93: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	41,  // 94: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	95,  // 95: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 96: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	20,  // 97: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 98: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	62,  // 99: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	61,  // 100: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	87,  // 101: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	66,  // 102: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	51,  // 103: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 104: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 105: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	20,  // 106: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	53,  // 107: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	52,  // 108: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	41,  // 109: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	44,  // 110: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	62,  // 111: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	82,  // 112: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	7,   // 113: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 114: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	95,  // 115: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 116: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 117: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	61,  // 118: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	87,  // 119: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	87,  // 120: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	33,  // 121: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	34,  // 122: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	106, // 123: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	107, // 124: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	84,  // 125: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	66,  // 126: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	82,  // 127: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	68,  // 128: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	108, // 129: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 130: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	55,  // 131: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	96,  // 132: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	56,  // 133: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	56,  // 134: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	59,  // 135: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	96,  // 136: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	94,  // 137: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	57,  // 138: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	58,  // 139: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	96,  // 140: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	96,  // 141: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 142: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 143: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	96,  // 144: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	63,  // 145: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	54,  // 146: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	69,  // 147: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	73,  // 148: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	95,  // 149: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	95,  // 150: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	75,  // 151: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	65,  // 152: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	67,  // 153: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	63,  // 154: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 155: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 156: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	64,  // 157: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 158: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	95,  // 159: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	65,  // 160: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	95,  // 161: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	95,  // 162: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	70,  // 163: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	67,  // 164: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	95,  // 165: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	95,  // 166: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	96,  // 167: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	71,  // 168: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	70,  // 169: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	95,  // 170: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	96,  // 171: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	96,  // 172: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	95,  // 173: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	72,  // 174: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	95,  // 175: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	95,  // 176: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	95,  // 177: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	96,  // 178: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	74,  // 179: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 180: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	95,  // 181: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	95,  // 182: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	95,  // 183: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 184: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	62,  // 185: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	80,  // 186: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	81,  // 187: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	96,  // 188: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	79,  // 189: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 190: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	96,  // 191: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	72,  // 192: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	95,  // 193: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	82,  // 194: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	95,  // 195: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	61,  // 196: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	61,  // 197: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	95,  // 198: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	95,  // 199: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	88,  // 200: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	95,  // 201: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	89,  // 202: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	87,  // 203: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	87,  // 204: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	205, // [205:205] is the sub-list for method output_type
+	205, // [205:205] is the sub-list for method input_type
+	205, // [205:205] is the sub-list for extension type_name
+	205, // [205:205] is the sub-list for extension extendee
+	0,   // [0:205] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -9568,7 +9669,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   0,

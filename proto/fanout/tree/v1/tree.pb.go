@@ -2295,7 +2295,10 @@ type SiteHealth struct {
 	// sending means that the site sends content to child groups under a budget for all of them.
 	Sending bool `protobuf:"varint,140,opt,name=sending,proto3" json:"sending,omitempty"`
 	// deferred is set while the site has more records than it works on at a time.
-	Deferred      *Deferred `protobuf:"bytes,141,opt,name=deferred,proto3" json:"deferred,omitempty"`
+	Deferred *Deferred `protobuf:"bytes,141,opt,name=deferred,proto3" json:"deferred,omitempty"`
+	// diverged is set by a root if the site's agent has stopped because its state differs from that of the other
+	// members. An older root says that only in reason.
+	Diverged      bool `protobuf:"varint,142,opt,name=diverged,proto3" json:"diverged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2664,6 +2667,13 @@ func (x *SiteHealth) GetDeferred() *Deferred {
 		return x.Deferred
 	}
 	return nil
+}
+
+func (x *SiteHealth) GetDiverged() bool {
+	if x != nil {
+		return x.Diverged
+	}
+	return false
 }
 
 // Deferred says how far a site has put off records. The revision of its health stays below the first of them.
@@ -3394,7 +3404,10 @@ type Trouble struct {
 	Error string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
 	// exact_cause is a more precise cause, such as "registry-gateway". cause then has the more general one that
 	// earlier versions know, such as "registry-error".
-	ExactCause    string `protobuf:"bytes,8,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
+	ExactCause string `protobuf:"bytes,8,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
+	// promotes means that mend advises to promote the newest release again. Headquarters replaces such advice if
+	// that release was rolled back.
+	Promotes      bool `protobuf:"varint,9,opt,name=promotes,proto3" json:"promotes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3483,6 +3496,13 @@ func (x *Trouble) GetExactCause() string {
 		return x.ExactCause
 	}
 	return ""
+}
+
+func (x *Trouble) GetPromotes() bool {
+	if x != nil {
+		return x.Promotes
+	}
+	return false
 }
 
 // BlobProgress describes a blob that is being fetched.
@@ -4886,7 +4906,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x10\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x10\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4940,7 +4960,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06cloned\x18q \x01(\bR\x06cloned\x124\n" +
 	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\x12\x19\n" +
 	"\asending\x18\x8c\x01 \x01(\bR\asending\x125\n" +
-	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\"R\n" +
+	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\x12\x1b\n" +
+	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\"R\n" +
 	"\bDeferred\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
 	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\x12\x16\n" +
@@ -5000,7 +5021,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06unread\x18\a \x01(\bR\x06unread\x12!\n" +
 	"\fshows_wanted\x18\b \x01(\bR\vshowsWanted\x12\x1f\n" +
 	"\vshows_other\x18\t \x01(\bR\n" +
-	"showsOther\"\xca\x01\n" +
+	"showsOther\"\xe6\x01\n" +
 	"\aTrouble\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x12\n" +
@@ -5010,7 +5031,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x14\n" +
 	"\x05error\x18\a \x01(\tR\x05error\x12\x1f\n" +
 	"\vexact_cause\x18\b \x01(\tR\n" +
-	"exactCause\"\xac\x01\n" +
+	"exactCause\x12\x1a\n" +
+	"\bpromotes\x18\t \x01(\bR\bpromotes\"\xac\x01\n" +
 	"\fBlobProgress\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
