@@ -317,7 +317,8 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 		switch {
 		case w.GetForeignEpoch():
 			a.foreignEpoch = w.GetPosition().GetEpoch()
-			a.state, a.reason = string(states.Degraded), a.l.n.foreignEpochReason(w)
+			problem, fix := a.l.n.describeForeignEpoch(a.group, a.foreignEpoch)
+			a.state, a.reason = string(states.Degraded), "foreign epoch: "+problem+"; "+fix
 		case fallback:
 			a.state, a.reason = string(states.Degraded),
 				"attached to the fallback parent "+w.GetGroup()+": no parent answers"

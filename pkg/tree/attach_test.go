@@ -268,6 +268,10 @@ func testAttachForeignEpochIsReported(t *testing.T) {
 	if !gd[0].shows("app", "v1", "one") {
 		t.Error("it did not keep what it had")
 	}
+	problem, fix := gd[0].node.EpochProblem()
+	if !has(problem, "foreign epoch") || !has(fix, "epoch accept") || gd[0].node.ForeignEpoch() != problem+"; "+fix {
+		t.Errorf("the problem is %q, and the fix %q", problem, fix)
+	}
 }
 
 func TestAttach_RefusesOtherIdentities(t *testing.T) { inWorld(t, testAttachRefusesOtherIdentities) }

@@ -115,12 +115,16 @@ func (n *Node) stopDiverged(why string) {
 	_ = n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, why)) // Run returns it
 }
 
-// divergedReason is the root's reason for a member that stopped because of its state.
+// divergedReason is the root's reason for a member that stopped because of its state. Older agents compare
+// the text, so it must not change.
 const divergedReason = "its agent has stopped, as its state differs from that of the other members: its log " +
 	"says what to do"
 
 // Diverged reports whether a site's agent has stopped because its state differs from that of the other members.
-func Diverged(h *treev1.SiteHealth) bool { return h.GetReason() == divergedReason }
+func Diverged(h *treev1.SiteHealth) bool { return h.GetDiverged() || divergedFromText(h.GetReason()) }
+
+// divergedFromText reads the reason from a root of a release up to 0.3.0, which does not set the field.
+func divergedFromText(reason string) bool { return reason == divergedReason }
 
 // checkDiverged returns why this member has stopped; nil if it has not.
 func checkDiverged(dataDir string) error {

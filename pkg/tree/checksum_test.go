@@ -73,7 +73,7 @@ func TestChecksum_MemberThatDiffersStops(t *testing.T) {
 				until(t, "the group knows why it is away", func() bool {
 					return has(siteOf(root(t, others).node.Health(), bad.cfg.Site).GetReason(), "differs")
 				})
-				if now := root(t, others).node.Health(); !tree.Diverged(siteOf(now, bad.cfg.Site)) ||
+				if now := root(t, others).node.Health(); !siteOf(now, bad.cfg.Site).GetDiverged() ||
 					tree.Diverged(siteOf(now, others[0].cfg.Site)) {
 					t.Error("the root does not know who differs")
 				}

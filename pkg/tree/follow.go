@@ -229,11 +229,11 @@ func (l *leadership) removeFollower(f *follower, site string) {
 		delete(l.followers, site)
 	}
 	l.mu.Unlock()
-	why := "no contact with " + l.n.cfg.Site + ", the root of its group"
 	if parts := differing(f.checksums, l.roster.Load().GetChecksums()); len(parts) > 0 {
-		why = divergedReason
+		l.table.LeaveDiverged(f.src, divergedReason)
+	} else {
+		l.table.Leave(f.src, "no contact with "+l.n.cfg.Site+", the root of its group")
 	}
-	l.table.Leave(f.src, why)
 	l.wake.Notify()
 }
 

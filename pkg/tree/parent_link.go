@@ -248,35 +248,40 @@ func (a *attachClient) currentOffer() (parent, epoch string) {
 // histories. The text has the reason, a semicolon, and the fix. It is empty if the group follows its parent,
 // or if this member is not the root.
 func (n *Node) ForeignEpoch() string {
+	if problem, fix := n.EpochProblem(); problem != "" {
+		return problem + "; " + fix
+	}
+	return ""
+}
+
+// EpochProblem returns the two parts of ForeignEpoch.
+func (n *Node) EpochProblem() (problem, fix string) {
 	l := n.leadership.Load()
 	if l == nil || l.attach == nil {
-		return ""
+		return "", ""
 	}
-	if _, epoch := l.attach.currentOffer(); epoch == "" {
-		return ""
+	parent, epoch := l.attach.currentOffer()
+	if epoch == "" {
+		return "", ""
 	}
-	_, reason := l.attach.status()
-	return reason
+	problem, fix = n.describeForeignEpoch(parent, epoch)
+	return "foreign epoch: " + problem, fix
 }
 
-// otherChanges describes a parent whose catalog has this group's epoch, but other changes in it. Revisions are then no
-// help to tell old from new, neither in the catalog nor in what each site stores, so only a new start is safe.
-func (n *Node) otherChanges(parent string) string {
-	held := n.Catalog().Position()
-	return fmt.Sprintf("%s has other changes in epoch %s than this group, which is at revision %d, as after a disk "+
-		"was restored from a copy; stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
-		"them: they receive the catalog again", parent, held.GetEpoch(), held.GetRevision(), n.cfg.Group)
-}
-
-// foreignEpochReason describes a parent's epoch that does not continue this group's, and what to do about it.
-func (n *Node) foreignEpochReason(w *treev1.Welcome) string {
-	held := n.Catalog().Position()
-	if w.GetPosition().GetEpoch() == held.GetEpoch() {
-		return "foreign epoch: " + n.otherChanges(w.GetGroup())
+// describeForeignEpoch describes a parent's epoch that does not continue this group's, and what to do about it.
+func (n *Node) describeForeignEpoch(parent, epoch string) (problem, fix string) {
+	own := n.Catalog().Position()
+	if epoch == own.GetEpoch() {
+		// Revisions do not tell old from new here, neither in the catalog nor in what each site stores. So only a
+		// new start is safe.
+		problem = fmt.Sprintf("%s has other changes in epoch %s than this group, which is at revision "+
+			"%d, as after a disk was restored from a copy", parent, epoch, own.GetRevision())
+		return problem, fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
+			"them: they receive the catalog again", n.cfg.Group)
 	}
-	return fmt.Sprintf("foreign epoch: %s has epoch %s, this group has epoch %s up to revision %d, which it "+
-		"does not continue; an operator must accept it: fanoutctl --server %s epoch accept",
-		w.GetGroup(), w.GetPosition().GetEpoch(), held.GetEpoch(), held.GetRevision(), n.cfg.FabricAdvertise)
+	problem = fmt.Sprintf("%s has epoch %s, this group has epoch %s up to revision %d, which it "+
+		"does not continue", parent, epoch, own.GetEpoch(), own.GetRevision())
+	return problem, fmt.Sprintf("an operator must accept it: fanoutctl --server %s epoch accept", n.cfg.FabricAdvertise)
 }
 
 var errNotAttached = errors.New("not attached to a parent")

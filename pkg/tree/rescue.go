@@ -262,7 +262,8 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	}
 	held := snap.Position()
 	if parent, offered := l.attach.currentOffer(); epoch == held.GetEpoch() && offered == epoch {
-		return "", nil, refused("%s", n.otherChanges(parent))
+		problem, fix := n.describeForeignEpoch(parent, epoch)
+		return "", nil, refused("%s; %s", problem, fix)
 	}
 	results, err := l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_AcceptEpoch{AcceptEpoch: &catalogv1.AcceptEpoch{Epoch: epoch}}}})

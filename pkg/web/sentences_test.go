@@ -60,10 +60,14 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 	"rolled back", "%s, but %s", "%s, and %s", "at %s", "by %s", "in %s", "since %s", "since %s (%s)", "until %s", "%s, again in %s", "%s, and again now",
 	"rollout %s by %s", "except for images that were rolled back", "asked at %s; %s %s", "why %s",
 	"no %s %s is known here", "or use another of its sites: %s", "%s is not allowed to %s %s: this needs the role %s; 'fanoutctl access list' shows who has it",
-	"for %s", "past %s", "%s: resume to go on without it, or roll back",
+	"rolling back", "rollout %s had repeated it", "for %s", "past %s", "%s: resume to go on without it, or roll back",
 	"in group %s", "for repository %s", "for all repositories", "%s%s is at revision %s", "status %s %s",
 	"the answer has warnings or is partial: a store may be down%s",
 	"%s", "(if %s is the host of a registry, leave it out: %s:%s)", "the query returned no value%s", "the query returned no value for the baseline%s", "if that means 0, end it with: or vector(0)", "remote error", "the root changed", "the parent is behind this group", "the server's certificate is not trusted", "the server rejected the TLS handshake",
+	"%s has epoch %s, this group has epoch %s up to revision %s, which it does not continue",
+	"an operator must accept it: fanoutctl --server %s epoch accept",
+	"%s has other changes in epoch %s than this group, which is at revision %s, as after a disk was restored from a copy",
+	"stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start them: they receive the catalog again",
 	"a proxy on the way probably terminates TLS"}
 
 // TestSentences: the page has a Chinese text for each sentence that agents write.

@@ -48,6 +48,7 @@ func (t *Table) unlessCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 	}
 	h = proto.CloneOf(h)
 	h.Cloned, h.Revision, h.Deferred, h.Reason, h.Trouble, h.StateSince = true, 0, nil, reason, nil, nil
+	h.Diverged = false
 	if h.State != Unreachable && h.State != Unknown {
 		h.State = string(states.Degraded)
 	}

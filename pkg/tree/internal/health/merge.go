@@ -257,7 +257,7 @@ func (e *entry) lastSite(state, reason string) *treev1.SiteHealth {
 	if h.LastContact == nil && !neverReported(h) && e.via != nil {
 		h.LastContact = timestamppb.New(e.via.contact)
 	}
-	h.State, h.Reason, h.Rate = state, reason, 0
+	h.State, h.Reason, h.Rate, h.Diverged = state, reason, 0, false
 	return h
 }
 

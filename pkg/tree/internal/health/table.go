@@ -422,7 +422,12 @@ func (t *Table) JoinChild(group, site string, known bool) *Source {
 }
 
 // Leave marks everything from a source as unreachable. Its last reports stay.
-func (t *Table) Leave(s *Source, reason string) {
+func (t *Table) Leave(s *Source, reason string) { t.leave(s, reason, false) }
+
+// LeaveDiverged is Leave for a member that has stopped because its state differs from that of the others.
+func (t *Table) LeaveDiverged(s *Source, reason string) { t.leave(s, reason, true) }
+
+func (t *Table) leave(s *Source, reason string, diverged bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s.live = false
@@ -435,7 +440,7 @@ func (t *Table) Leave(s *Source, reason string) {
 				if h.LastContact == nil { // otherwise it is from an earlier source
 					h.LastContact = at
 				}
-				h.State, h.Reason, h.Rate = Unreachable, reason, 0
+				h.State, h.Reason, h.Rate, h.Diverged = Unreachable, reason, 0, diverged
 				t.set(e, h, s)
 			}
 		}
@@ -512,7 +517,7 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	if e.seq != 0 && !e.gone {
 		h = proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	}
-	h.State, h.Reason, h.Rate = Unreachable, reason, 0
+	h.State, h.Reason, h.Rate, h.Diverged = Unreachable, reason, 0, false
 	changed := t.set(e, h, nil)
 	if changed {
 		t.Changed.Notify()

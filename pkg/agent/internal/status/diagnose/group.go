@@ -83,8 +83,7 @@ func (d *Doctor) checkClones() (checks []Check) {
 // that.
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
-	if why := d.Node.ForeignEpoch(); why != "" {
-		problem, fix, _ := strings.Cut(why, "; ")
+	if problem, fix := d.Node.EpochProblem(); problem != "" {
 		return Fail(name, problem, fix)
 	}
 	var other []string

@@ -20,6 +20,10 @@ func TestSiteAway_Diverged(t *testing.T) {
 	if mend := UnreachableSite(h).GetMend(); !strings.HasPrefix(mend, "start the agent of hq-b") {
 		t.Error(mend)
 	}
+	if trouble := UnreachableSite(&treev1.SiteHealth{Diverged: true}); trouble.GetCause() != "state-differs" {
+		t.Error(trouble)
+	}
+	// An older root sends only the text.
 	h.Reason = "its agent has stopped, as its state differs from that of the other members: its log says what to do"
 	if trouble := UnreachableSite(h); trouble.GetCause() != "state-differs" ||
 		!strings.Contains(trouble.GetMend(), "move 'raft' and 'store' out of its dataDir") {
