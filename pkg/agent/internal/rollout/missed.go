@@ -15,7 +15,8 @@ import (
 // the site there and for others; nil: it waits for its wave. r is the rollout of that release; nil if it ended so long ago that it
 // is not stored whole. again returns what Again does, which takes longer.
 func Missed(
-	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string, again func() string,
+	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
+	again func() causes.Advice,
 ) (here string, t *treev1.Trouble) {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" {

@@ -10,8 +10,11 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
+
+func promoteAgain() causes.Advice { return causes.Advice{Text: "AGAIN", Promotes: true} }
 
 // TestMissed: a group that will not get the newest release of a record learns why, and how it gets one. Nobody is told to
 // promote an image that a gate refused, or to roll back what is final.
@@ -50,9 +53,14 @@ func TestMissed(t *testing.T) {
 			"rollout r1, which is aborted, ended before it got there; its content is there|AGAIN"},
 		{"ended long ago", nil, "rollout r1 ended before it got there; its content is there|AGAIN"},
 	} {
-		here, got := Missed(snap, raw, tc.r, "hq/gd", nil, func() string { return "AGAIN" })
+		here, got := Missed(snap, raw, tc.r, "hq/gd", nil, promoteAgain)
 		if got.GetSummary()+"|"+got.GetMend() != tc.want || (got == nil) != (here == "") || here != "" && !strings.HasSuffix(here, "; its content is here") {
 			t.Errorf("%s: %s\n%v", tc.name, here, got)
+		}
+		// If another rollout went back with the image, only the advice to promote it is replaced.
+		back := &catalogv1.Rollout{Phase: catalog.RolloutRolledBack, Undone: &catalogv1.Undone{By: "bob"}}
+		if after := causes.HeldFor(got, catalog.RefOf(raw), back); (after != got) != strings.Contains(tc.want, "AGAIN") {
+			t.Errorf("%s, after a rollback: %v", tc.name, after)
 		}
 	}
 }
@@ -77,7 +85,7 @@ func TestMissed_BehindAHotfix(t *testing.T) {
 				for range 20 {
 					snap := f.catalog()
 					rec, _ := snap.Get(db)
-					here, why := Missed(snap, rec, snap.Rollout("r1"), "hq/new", nil, func() string { return "AGAIN" })
+					here, why := Missed(snap, rec, snap.Rollout("r1"), "hq/new", nil, promoteAgain)
 					if here != want || want != "" && !strings.Contains(why.GetSummary(), "is awaiting-approval") {
 						t.Fatalf("%q, %v\n%s", here, why, rolloutText(snap.Rollout("r1")))
 					}

@@ -117,16 +117,30 @@ func Held(raw *catalogv1.Record) *treev1.Trouble {
 		"run fanoutctl rollout show "+id+" to see what the rollout waits for")
 }
 
+// Advice says how the newest release of a record comes to the groups that did not get it.
+type Advice struct {
+	Text string
+	// Promotes means that Text advises to promote the same image again.
+	Promotes bool
+}
+
+// missed returns the problem of a group that a rollout will not reach.
+func missed(summary string, a Advice) *treev1.Trouble {
+	t := New(CauseWave, summary, a.Text)
+	t.Promotes = a.Promotes
+	return t
+}
+
 // NoWave explains, at headquarters, why a group does not show the newest release of a record: the plan leaves it out. again is
 // how the release comes to the group.
-func NoWave(r *catalogv1.Rollout, again string) *treev1.Trouble {
-	return New(CauseWave, fmt.Sprintf("its group is in no wave of rollout %s; its content is there", r.GetId()),
-		"add the group to a wave of the plan, then "+again)
+func NoWave(r *catalogv1.Rollout, again Advice) *treev1.Trouble {
+	again.Text = "add the group to a wave of the plan, then " + again.Text
+	return missed(fmt.Sprintf("its group is in no wave of rollout %s; its content is there", r.GetId()), again)
 }
 
 // LeftOut explains, at headquarters, why a group does not show the newest release of a record: it was skipped or failed, and
 // the rollout went on.
-func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() string) *treev1.Trouble {
+func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advice) *treev1.Trouble {
 	summary := fmt.Sprintf("rollout %s left out its group; its content is there", r.GetId())
 	if g.GetReason() != "" {
 		summary = fmt.Sprintf("rollout %s left out its group: %s; its content is there", r.GetId(), g.GetReason())
@@ -134,7 +148,7 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() strin
 	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
 		return New(CauseWave, summary, fmt.Sprintf("run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
 	}
-	return New(CauseWave, summary, again())
+	return missed(summary, again())
 }
 
 // Behind explains, at headquarters, why a group does not show the newest release of a record: another rollout, which took over a
@@ -146,9 +160,9 @@ func Behind(r, first *catalogv1.Rollout) *treev1.Trouble {
 
 // WaveEnded explains, at headquarters, why a group does not show the newest release of a record: its rollout ended before
 // the group's wave. r is nil if it is not stored whole any more.
-func WaveEnded(id string, r *catalogv1.Rollout, again func() string) *treev1.Trouble {
+func WaveEnded(id string, r *catalogv1.Rollout, again func() Advice) *treev1.Trouble {
 	if r == nil {
-		return New(CauseWave, fmt.Sprintf("rollout %s ended before it got there; its content is there", id), again())
+		return missed(fmt.Sprintf("rollout %s ended before it got there; its content is there", id), again())
 	}
 	back := ""
 	if !r.GetSettled() {
@@ -159,8 +173,10 @@ func WaveEnded(id string, r *catalogv1.Rollout, again func() string) *treev1.Tro
 		t.Mend += back
 		return t
 	}
-	return New(CauseWave, fmt.Sprintf("rollout %s, which is %s, ended before it got there; its content is there", r.GetId(),
-		r.GetPhase()), again()+back)
+	t := missed(fmt.Sprintf("rollout %s, which is %s, ended before it got there; its content is there", r.GetId(),
+		r.GetPhase()), again())
+	t.Mend += back
+	return t
 }
 
 // Undone explains, at headquarters, that a group does not get the image of a rollout, since it was rolled back or refused by a gate.
@@ -171,8 +187,7 @@ func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 // HeldFor explains, at headquarters, what a site waits for that gets an image only with a promotion. back is the rollout that
 // was rolled back with the image, or whose gate refused it; nil: there is none. It returns other problems unchanged.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, back *catalogv1.Rollout) *treev1.Trouble {
-	promotes := Exact(t) == causePromotion || strings.Contains(t.GetMend(), "--again") ||
-		strings.Contains(t.GetMend(), "promote") && strings.Contains(t.GetMend(), ref.String())
+	promotes := Exact(t) == causePromotion || t.GetPromotes()
 	switch {
 	case back != nil && promotes:
 		return Undone(back)

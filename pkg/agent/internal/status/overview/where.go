@@ -75,8 +75,8 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 
 // Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
 // once for all groups.
-func (o *Overview) Again(raw *catalogv1.Record) func() string {
-	return sync.OnceValue(func() string { return rollout.Again(o.Node.Catalog(), raw, o.Config.Group) })
+func (o *Overview) Again(raw *catalogv1.Record) func() causes.Advice {
+	return sync.OnceValue(func() causes.Advice { return rollout.Again(o.Node.Catalog(), raw, o.Config.Group) })
 }
 
 // onlyAtOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
@@ -133,7 +133,7 @@ func (o *Overview) SiteRef(
 }
 
 func (o *Overview) siteRef(
-	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() string,
+	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
 ) *adminv1.SiteRef {
 	v := o.Fabric(view).At(h, ref, raw)
 	s := v.SiteRef()
@@ -159,7 +159,7 @@ func (o *Overview) siteRef(
 
 // addRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
 // rollout.Missed.
-func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() string) {
+func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() causes.Advice) {
 	s.Held = newestRelease(raw)
 	snap := o.Node.Catalog()
 	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
