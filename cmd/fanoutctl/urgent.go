@@ -15,10 +15,13 @@ func urgentFlag(cmd *cobra.Command, urgent *bool) {
 
 // isUrgent reports whether a publish has made its image urgent. An older agent ignores the request for that.
 func isUrgent(r *adminv1.PublishResponse) bool {
-	return strings.Contains(r.GetMessage(), "it is urgent until ")
+	return r.GetUrgent() || urgentFromText(r.GetMessage())
 }
 
-// warnNotUrgent says that --urgent had no effect. The command goes on, since a fix must not fail for that.
+// urgentFromText reads the message of an agent of release 0.3.0, which does not set the field.
+func urgentFromText(message string) bool { return strings.Contains(message, "it is urgent until ") }
+
+// warnNotUrgent says that --urgent had no effect. The command continues, since a fix must not fail for that.
 func (a *app) warnNotUrgent(what string) {
 	fmt.Fprintf(a.stderr, "Warning: %s is not urgent, and has the usual priority. For --urgent, upgrade all agents of "+
 		"headquarters.\n", what)

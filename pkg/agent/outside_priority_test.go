@@ -86,6 +86,9 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 			all, err := hq.publishes(&adminv1.PublishRequest{Ref: latest, Urgent: true})
 			must(t, err)
 			must(t, says(all[0].GetMessage(), "it is urgent until "))
+			if !all[0].GetUrgent() {
+				t.Error("only the message says that the image is urgent")
+			}
 		})
 		if deletion > time.Second || raised > 3*time.Second {
 			t.Errorf("a deletion took %v, and an image of the backlog that became urgent %v", deletion, raised)

@@ -410,6 +410,7 @@ func (p *Parts) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse)
 			out.Copies++
 		}
 	}
+	out.Urgent = catalog.Urgent(rec, time.Now())
 	notes := []string{urgentNote(rec)}
 	for _, s := range w.GetSites() {
 		if causes.Exact(s.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, s.GetReason()) {

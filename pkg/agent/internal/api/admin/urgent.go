@@ -23,7 +23,7 @@ func (s *Server) raise(ctx context.Context, rec *catalogv1.Record) (*catalogv1.R
 	return p.Desired.Project(raised), p.Explainer.CallerError(ctx, ref, err)
 }
 
-// urgentNote says until when a record is urgent; "" if it is not. fanoutctl recognises its first words.
+// urgentNote says until when a record is urgent; "" if it is not. An older fanoutctl reads its first words.
 func urgentNote(rec *catalogv1.Record) string {
 	if !catalog.Urgent(rec, time.Now()) {
 		return ""
