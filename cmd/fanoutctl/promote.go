@@ -163,8 +163,8 @@ func (a *app) mayAsk(p *promotion, file string) error {
 	return nil
 }
 
-// isPlanName reports whether --plan names a plan that headquarters keeps. A file of that name comes first, and what
-// looks like the name of a file is one.
+// isPlanName reports whether --plan names a plan that headquarters keeps. A file of that name comes first, and a
+// name that looks like a path is treated as a file.
 func isPlanName(s string) bool {
 	if s == "-" || strings.ContainsAny(s, `/\`) || slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(s)) {
 		return false
@@ -222,7 +222,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 					return err
 				}
 			}
-			pin(p.req, look.GetRollout())
+			fixDigests(p.req, look.GetRollout())
 		}
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
@@ -264,8 +264,8 @@ func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	return r, err
 }
 
-// pin sets the digests that were shown, so that the rollout ignores later pushes.
-func pin(req *adminv1.StartRolloutRequest, shown *catalogv1.Rollout) {
+// fixDigests sets the digests that were shown, so that the rollout ignores later pushes.
+func fixDigests(req *adminv1.StartRolloutRequest, shown *catalogv1.Rollout) {
 	if req.GetRelease() != nil { // its patterns may match more by now
 		req.Refs = nil
 		for _, it := range slices.Concat(shown.GetItems(), shown.GetUnchanged()) {

@@ -14,9 +14,9 @@ const (
 	fewRefs = 5
 )
 
-// versionsText lists what each wave shows now and then. Waves that show the same share a row; without the names of
-// waves, a row is about all of them. Of many refs, those that need attention come first, and those that change alike share their
-// rows; all is the option that lists each of them.
+// versionsText lists what each wave shows before and after the promotion. Waves that show the same share a row.
+// A row that names no wave is about all waves. If there are many refs, those that need attention come first, and
+// those that change in the same way share their rows. all is the option that lists every ref.
 func versionsText(s Style, list []VersionChange, all string) string {
 	alike := make([][]VersionChange, 0, len(list))
 	if len(list) > foldRefsAbove && !s.All {
@@ -86,7 +86,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 	return rows
 }
 
-// texts describes what some waves show now and then.
+// texts describes what some waves show before and after the promotion.
 func (n VersionNow) texts(to ImageVersion) (now, then string) {
 	now, then = n.Image.text(to), to.text(n.Image)
 	if n.Same(to) {

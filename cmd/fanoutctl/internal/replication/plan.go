@@ -47,8 +47,8 @@ func (all changes) names() string { return strings.Join(namesOf(all.rules()), ",
 // inHarbor returns the changes whose rules Harbor has.
 func (all changes) inHarbor() changes { return filter(all, func(c *change) bool { return !c.deleted }) }
 
-// end reports whether one of the changes ends a takeover.
-func (all changes) end(t takeover) bool {
+// endsTakeover reports whether one of the changes ends a takeover.
+func (all changes) endsTakeover(t takeover) bool {
 	return slices.ContainsFunc(all, func(c *change) bool { return slices.Contains(c.ends, t.name) })
 }
 
@@ -242,7 +242,7 @@ func (s *state) checkTogether(all changes, c *change) error {
 	names := namesOf(others)
 	var more []string
 	for _, t := range s.delivering(c.rule) {
-		if name := s.title(t); !all.end(t) && !s.isForeign(t) && !slices.Contains(names, name) {
+		if name := s.title(t); !all.endsTakeover(t) && !s.isForeign(t) && !slices.Contains(names, name) {
 			more = append(more, name)
 		}
 	}
@@ -263,7 +263,7 @@ func (s *state) checkForeign(all changes) error {
 	for _, c := range all {
 		for _, t := range s.delivering(c.rule) {
 			// A takeover also looks foreign if it was made by another address of this Harbor.
-			if s.isForeign(t) && !all.end(t) && !slices.Contains(names, t.name) {
+			if s.isForeign(t) && !all.endsTakeover(t) && !slices.Contains(names, t.name) {
 				names, commands = append(names, t.name), append(commands, s.undoCommand(t))
 			}
 		}
