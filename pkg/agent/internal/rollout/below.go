@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -40,7 +41,7 @@ func CallBelow[Req, Res any](
 	}
 	code, text := status.Code(err), wording.Of(err)
 	switch {
-	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
+	case callerr.TooOld(err):
 		return nil, status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
 			"or thaw, you can also ask one of them", t.Group)
 	case !strings.HasPrefix(text, t.Group): // otherwise a group further down has added the name
