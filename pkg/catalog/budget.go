@@ -12,8 +12,8 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. That time does not count
-	// for the group's deadline. Headquarters' root observes it only from LifecycleLevel on.
+	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. Headquarters' root
+	// observes that only from LifecycleLevel on. Below feature level 6, these words stop the group's deadline.
 	WaitsForBudget = "waits for a budget: "
 	// maxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
 	maxBudgetBytes = maxAccess / 4

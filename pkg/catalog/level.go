@@ -27,9 +27,14 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 5: records have a lifecycle: see lifecycle.go. The reason for too many failed groups has other words.
 //     Links have budgets, and deadlines wait for them: see budget.go. Records can be urgent: see urgent.go.
 //     A resync can be a difference, and a catalog can be partial: see resync.go and partial.go.
+//   - 6: the groups of a rollout store their obstacle, and its steps their reason: see ObstacleOf and StepReason.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 5
+const FeatureLevel = 6
+
+// RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
+// groups that join, has unchanged refs, and waits for signatures.
+const RolloutLevel = 3
 
 // checkLevel refuses a command whose rules this version doesn't support.
 func checkLevel(cmd *catalogv1.Command) error {

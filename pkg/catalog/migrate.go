@@ -14,8 +14,13 @@ import (
 // an older catalog. Archived rollouts are never rewritten, and an older headquarters still sends rollouts without
 // typed fields. So TypedStep, TakenOver and UndoneOf derive the same facts when they are missing.
 
-// typedLevel is the feature level from which rollouts store these facts in typed fields.
-const typedLevel = 4
+const (
+	// typedLevel is the feature level from which rollouts store these facts in typed fields.
+	typedLevel = 4
+	// reasonLevel is the feature level from which groups store their obstacle, and steps their reason. These are
+	// not migrated: ObstacleOf and StepReason derive them when they are missing.
+	reasonLevel = 6
+)
 
 // raiseLevel raises the group's feature level, and migrates the rollouts if it reaches typedLevel.
 func (m *Machine) raiseLevel(level uint32) {
@@ -100,6 +105,34 @@ func TypedStep(s *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 		}
 	}
 	return s
+}
+
+// StepReason returns why a rollout stopped or went back in a step, even if that was before feature level 6.
+func StepReason(s *catalogv1.RolloutStep) string {
+	if s.GetReason() != "" {
+		return s.Reason
+	}
+	_, reason, _ := strings.Cut(s.GetText(), ": ")
+	return reason
+}
+
+// ObstacleOf returns what keeps a rollout from changing a group, even if that was stored before feature level 6.
+func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
+	if g.GetObstacle() != catalogv1.Obstacle_OBSTACLE_UNSPECIFIED {
+		return g.Obstacle
+	}
+	return obstacleFromText(g.GetReason())
+}
+
+// obstacleFromText reads a group's reason as releases up to 0.3.0 do.
+func obstacleFromText(reason string) catalogv1.Obstacle {
+	switch {
+	case strings.HasPrefix(reason, WaitsForBudget):
+		return catalogv1.Obstacle_OBSTACLE_BUDGET
+	case strings.HasPrefix(reason, ObservedFrozen):
+		return catalogv1.Obstacle_OBSTACLE_FREEZE
+	}
+	return catalogv1.Obstacle_OBSTACLE_NONE
 }
 
 // coverOf returns why an item is covered, or nil if it is not.

@@ -32,7 +32,7 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if err := validatePolicies(list); err != nil {
 		return err
 	}
-	if m.level < 3 && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
+	if m.level < RolloutLevel && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
 		return refuse(ErrInvalid, "rolledBack or approval in a policy: upgrade all members of headquarters first")
 	}
 	if samePolicies(list, m.policies) {
@@ -140,7 +140,7 @@ func (s *state) staged(repository string) bool {
 // level 3, tags of cosign's scheme go to all sites at once, like the content of a staged push. They show nothing by
 // themselves, and a cluster that verifies signatures needs them before the image.
 func (m *Machine) stages(ref Ref) bool {
-	return m.staged(ref.Repository) && (m.level < 3 || SignedDigest(ref.Tag) == "")
+	return m.staged(ref.Repository) && (m.level < RolloutLevel || SignedDigest(ref.Tag) == "")
 }
 
 // maxFreeze returns the maximum duration of freezes for records of the repository; nil: no limit.

@@ -100,7 +100,7 @@ func (m *Machine) haltRollouts() {
 		default:
 			a.r.Reason = reason
 		}
-		e.step(a.r, fanout, kind, a.r.Phase+": "+a.r.Reason)
+		e.stepWithReason(a.r, kind, a.r.Phase, a.r.Reason)
 	}
 	for _, r := range e.rollouts {
 		m.rollouts.Set(r)

@@ -190,3 +190,16 @@ func groupOf(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
 }
 
 func hasGroup(r *catalogv1.Rollout, path string) bool { return groupOf(r, path) != nil }
+
+const publisherPrefix = "rollout/"
+
+// RolloutPublisher returns the publisher of the records that a rollout changes.
+func RolloutPublisher(id string) string { return publisherPrefix + id }
+
+// RolloutOfPublisher returns the ID of the rollout that a record's publisher names, or "" if it names none.
+func RolloutOfPublisher(publisher string) string {
+	if id, ok := strings.CutPrefix(publisher, publisherPrefix); ok {
+		return id
+	}
+	return ""
+}

@@ -115,7 +115,7 @@ func (a *walk) open(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	a.enter(w, WaveRunning)
 	for g := range a.groupsOf(a.r.Wave) {
 		if g.Phase == GroupPending {
-			a.set(g, GroupStaging, g.Reason)
+			a.setPhase(g, GroupStaging)
 		}
 		g.Waited = nil
 	}
@@ -155,7 +155,7 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		}
 		switch {
 		case first != "" && (away || g.Phase == GroupStaged):
-			g.Reason = behindReason(first)
+			a.set(g, g.Phase, behindReason(first))
 			waiting++
 		case may && !measured && (away && plan.OnOffline == OnOfflineSkip || g.Phase == GroupStaged):
 			measure = true
@@ -164,7 +164,7 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 			// The release includes it, so that it gets the release when it is back, but the rollout doesn't
 			// wait for it.
 			a.addToRelease(g)
-			a.set(g, GroupOffline, g.Reason)
+			a.setPhase(g, GroupOffline)
 			a.warn(a.r, "%s: not waited for: %s", g.Group, g.Reason)
 			moved = true
 		case may && g.Phase == GroupStaged && under < int(plan.MaxConcurrent):
@@ -351,16 +351,16 @@ func (a *walk) fail(w *catalogv1.RolloutWave, onFailure, reason string) bool {
 	switch onFailure {
 	case OnFailureAbort:
 		a.end(a.r, RolloutFailed, summary)
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_FAILED, "failed: "+summary)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_FAILED, "failed", summary)
 	case OnFailureRollback:
 		a.startRollback(a.r, summary, fanout, summary)
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back: "+summary)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", summary)
 	default:
 		for g := range a.groupsOf(a.r.Wave) {
 			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
 		}
 		a.pause(summary)
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_PAUSED, "paused: "+summary)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, "paused", summary)
 	}
 	return true
 }

@@ -29,7 +29,7 @@ func (a *walk) steerRollback(s *catalogv1.SteerRollout, actor string) *Refusal {
 		r.Undone.Frozen = past
 		for _, g := range r.Groups {
 			if g.Phase == GroupSkipped && keepsRelease(g) {
-				a.set(g, GroupOffline, g.Reason) // it is observed again
+				a.setPhase(g, GroupOffline) // it is observed again
 			}
 		}
 		return nil
@@ -92,7 +92,7 @@ func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary, by, reason string)
 	for _, x := range repeated {
 		x = e.revise(x.Id)
 		e.startRollback(x, r.Reason, by, reason)
-		e.step(x, fanout, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back: rollout "+r.Id+" had repeated it")
+		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", "rollout "+r.Id+" had repeated it")
 		e.advance(x, observed{})
 	}
 }

@@ -135,7 +135,7 @@ func (e *edit) takeFrom(r *catalogv1.Rollout, s *catalogv1.StartRollout, actor s
 		r.SupersededBy = top.Id
 	case s.Others == OthersRollback:
 		e.rollBackRelease(r, reason, actor, reason)
-		e.step(r, fanout, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back: "+reason)
+		e.stepWithReason(r, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", reason)
 	default:
 		return // It advances with its next observation. By then the new rollout exists, and it can wait for that.
 	}
@@ -275,7 +275,7 @@ func (a *walk) askPerson(reason string) bool {
 		return false
 	}
 	a.pause(clip(reason, maxText))
-	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_PAUSED, "paused: "+a.r.Reason)
+	a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, "paused", a.r.Reason)
 	return true
 }
 

@@ -165,9 +165,26 @@ func b2i(b bool) int {
 	return 0
 }
 
-// set sets the phase of a group, and reports whether it changed.
+// set sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
 func (e *edit) set(g *catalogv1.RolloutGroup, phase, reason string) bool {
 	g.Reason = clip(reason, maxReason)
+	e.rules.setObstacle(g, catalogv1.Obstacle_OBSTACLE_NONE)
+	return e.setPhase(g, phase)
+}
+
+// setObserved is set with the reason and the obstacle of an observation.
+func (e *edit) setObserved(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
+	g.Reason = clip(observedReason(o), maxReason)
+	e.rules.setObstacle(g, o.Obstacle)
+	return e.setPhase(g, phase)
+}
+
+func (current) setObstacle(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
+
+func (current) obstacle(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
+
+// setPhase is set for a group that keeps its reason and its obstacle.
+func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	if g.Phase == phase {
 		return false
 	}
@@ -210,6 +227,11 @@ func (e *edit) step(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutSt
 	e.addStep(r, &catalogv1.RolloutStep{Actor: actor, Kind: kind, Text: text})
 }
 
+// stepWithReason adds a step in which fanout stops a rollout, or takes it back.
+func (e *edit) stepWithReason(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, what, reason string) {
+	e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: kind, Text: what + ": " + reason, Reason: reason})
+}
+
 // warn adds a step about a problem with a group, or about an effect of another rollout.
 func (e *edit) warn(r *catalogv1.Rollout, format string, args ...any) {
 	e.step(r, fanout, catalogv1.RolloutStep_KIND_WARNING, fmt.Sprintf(format, args...))
@@ -218,7 +240,7 @@ func (e *edit) warn(r *catalogv1.Rollout, format string, args ...any) {
 // addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
 // replicated state, so another wording is a changed rule: see FeatureLevel.
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
-	s.At, s.Text = e.now(), clip(s.Text, maxText)
+	s.At, s.Text, s.Reason = e.now(), clip(s.Text, maxText), clip(s.Reason, maxText)
 	e.rules.addStep(r, s)
 }
 

@@ -71,7 +71,7 @@ func (current) releaseLate(a *walk) {
 			continue
 		}
 		if first := a.behind[g.Group]; first != "" && !Ended(a.r) {
-			g.Reason = behindReason(first)
+			a.set(g, g.Phase, behindReason(first))
 			continue
 		}
 		a.addToRelease(g)

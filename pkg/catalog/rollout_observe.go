@@ -26,7 +26,7 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 	if m.rollout(o.Id) == nil {
 		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(o.Id))
 	}
-	e := m.edit("rollout/" + o.Id)
+	e := m.edit(RolloutPublisher(o.Id))
 	settled := e.settleOld()
 	r := e.rollout(o.Id)
 	ended := Ended(r)
@@ -109,7 +109,11 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 // the rollout is paused, only groups that were released have a deadline. Time does not count while a budget
 // stops the group's content.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	if strings.HasPrefix(g.GetReason(), WaitsForBudget) {
+	return deadlineCounts(r, g, ObstacleOf(g))
+}
+
+func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle catalogv1.Obstacle) bool {
+	if obstacle == catalogv1.Obstacle_OBSTACLE_BUDGET {
 		return false
 	}
 	open := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave() &&
@@ -130,7 +134,7 @@ func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 // whose clock is behind would wait that much longer.
 func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 	for _, g := range r.Groups {
-		if elapsed > 0 && DeadlineCounts(r, g) {
+		if elapsed > 0 && deadlineCounts(r, g, e.rules.obstacle(g)) {
 			g.Waited = addElapsed(g.Waited, elapsed)
 		}
 	}
@@ -282,9 +286,9 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		case ObservedFailed:
 			return a.set(g, GroupFailed, o.Reason)
 		case ObservedOffline, ObservedFrozen:
-			return a.set(g, GroupOffline, awayReason(o))
+			return a.setObserved(g, GroupOffline, o)
 		}
-		g.Reason = clip(o.Reason, maxReason)
+		a.setObserved(g, g.Phase, o)
 	case GroupOffline, GroupFailed:
 		// The group is back, or has succeeded after all.
 		if o.State != ObservedDelivered || g.Attempts == 0 {
@@ -316,7 +320,7 @@ func (a *walk) isOpen(g *catalogv1.RolloutGroup) bool {
 
 // observeUnreleased handles a group that is not released.
 func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	waits, reason := GroupPending, o.Reason
+	waits := GroupPending
 	open := a.isOpen(g)
 	if open {
 		waits = GroupStaging
@@ -330,13 +334,12 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 			return true
 		}
 	case ObservedOffline, ObservedFrozen:
-		reason = awayReason(o)
 		if open && a.r.Phase != RolloutPaused && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail {
-			a.failGroup(g, reason)
+			a.failGroup(g, observedReason(o))
 			return true
 		}
 	}
-	return a.set(g, waits, reason)
+	return a.setObserved(g, waits, o)
 }
 
 // observeReleased handles a group that should have the release.
@@ -350,20 +353,22 @@ func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 	case ObservedOffline, ObservedFrozen:
 		switch a.r.Plan.Waves[g.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.warn(a.r, "%s: waited for no more: %s", g.Group, awayReason(o))
-			return a.set(g, GroupOffline, awayReason(o))
+			a.warn(a.r, "%s: waited for no more: %s", g.Group, observedReason(o))
+			return a.setObserved(g, GroupOffline, o)
 		case OnOfflineFail:
-			a.failGroup(g, awayReason(o))
+			a.failGroup(g, observedReason(o))
 			return true
 		}
-		return a.set(g, GroupRunning, awayReason(o))
 	}
-	return a.set(g, GroupRunning, o.Reason)
+	return a.setObserved(g, GroupRunning, o)
 }
 
-// awayReason describes why a group makes no progress.
-func awayReason(o *catalogv1.ObservedGroup) string {
-	if o.Reason == "" {
+// observedReason describes why a group makes no progress.
+func observedReason(o *catalogv1.ObservedGroup) string {
+	switch {
+	case o.State != ObservedOffline && o.State != ObservedFrozen:
+		return o.Reason
+	case o.Reason == "":
 		return o.State
 	}
 	return o.State + ": " + o.Reason

@@ -153,8 +153,8 @@ func (e *edit) endAliases(r *catalogv1.Rollout) {
 		for _, g := range x.Groups {
 			e.set(g, GroupRolledBack, "")
 		}
-		e.step(x, fanout, catalogv1.RolloutStep_KIND_ROLLED_BACK,
-			fmt.Sprintf("rolled back: rollout %s, which had brought its images, goes back", r.Id))
+		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLED_BACK, "rolled back",
+			fmt.Sprintf("rollout %s, which had brought its images, goes back", r.Id))
 		return true
 	})
 }

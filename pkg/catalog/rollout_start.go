@@ -53,7 +53,7 @@ func (m *Machine) startRollout(s *catalogv1.StartRollout, actor string) ([]Ref, 
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}
-	e := m.edit("rollout/" + given.Id)
+	e := m.edit(RolloutPublisher(given.Id))
 	if err := e.rules.start(e, s, actor); err != nil {
 		return nil, err
 	}

@@ -33,7 +33,7 @@ func (m *Machine) steerRollout(s *catalogv1.SteerRollout, actor string) ([]Ref, 
 	if m.rollout(s.GetId()) == nil {
 		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(s.GetId()))
 	}
-	e := m.edit("rollout/" + s.Id)
+	e := m.edit(RolloutPublisher(s.Id))
 	r := e.rollout(s.Id)
 	if Ended(r) && s.Verb != SteerRollback && s.Verb != SteerAbort {
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", r.Id, r.Phase)
@@ -95,7 +95,7 @@ func (a *walk) noteSteering(s *catalogv1.SteerRollout, actor string) {
 			text += ": " + w
 		}
 	}
-	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], Text: text,
+	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], Text: text, Reason: s.Reason,
 		LostRight: clip(s.LostRight, maxText)})
 }
 

@@ -8,12 +8,16 @@ import (
 
 // rules are the parts of a rollout's behaviour that have changed between feature levels. Today's rules are the
 // methods of current, and each is explained beside the code that calls it. An older level embeds the next one
-// and overrides what it did differently: see rules_level3.go and rules_level0.go.
+// and overrides what it did differently: see rules_level5.go, rules_level3.go and rules_level0.go.
 //
 // To change a rule that has been released, add it here, and move its old form into a new type for the old level.
 type rules interface {
+	// These changed at level 6.
+	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep) // and at level 4
+	setObstacle(*catalogv1.RolloutGroup, catalogv1.Obstacle)
+	obstacle(*catalogv1.RolloutGroup) catalogv1.Obstacle
+
 	// These changed at level 4.
-	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep)
 	setCover(*catalogv1.RolloutItem, *catalogv1.Cover)
 	isFollowUp(*catalogv1.Rollout, *catalogv1.RolloutItem) bool
 	forAllGroups(*state, *catalogv1.Rollout) bool
@@ -50,9 +54,11 @@ type current struct{}
 // rulesOf is the only place that chooses the rules of rollouts by a feature level.
 func rulesOf(level uint32) rules {
 	switch {
-	case level >= typedLevel:
+	case level >= reasonLevel:
 		return current{}
-	case level == 3:
+	case level >= typedLevel:
+		return level5{}
+	case level == RolloutLevel:
 		return level3{}
 	}
 	return level0{}
@@ -62,11 +68,11 @@ func rulesOf(level uint32) rules {
 func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
 
 // commandRules returns the rules by which the current command changes the state. A leader may have written the
-// command just before the group's level rose. If the rollouts have been migrated since, the command must fill
-// the typed fields, too.
+// command just before the group's level rose. If rollouts have typed fields by now, the command must fill
+// them, too.
 func (m *Machine) commandRules() rules {
 	if m.groupLevel >= typedLevel {
-		return rulesOf(max(m.level, typedLevel))
+		return m.groupRules()
 	}
 	return rulesOf(min(m.level, typedLevel-1))
 }

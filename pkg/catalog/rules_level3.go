@@ -6,10 +6,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 // that release compute the same state, and old entries of the log are applied again after a restart.
 //
 // That release does not know the typed fields of level 4, so these rules neither write nor read them.
-type level3 struct{ current }
+type level3 struct{ level5 }
 
 func (l level3) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
-	l.current.addStep(r, &catalogv1.RolloutStep{At: s.At, Actor: s.Actor, Text: s.Text})
+	l.level5.addStep(r, &catalogv1.RolloutStep{At: s.At, Actor: s.Actor, Text: s.Text})
 }
 
 func (level3) setCover(*catalogv1.RolloutItem, *catalogv1.Cover) {}

@@ -3,7 +3,6 @@ package catalog
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -38,8 +37,7 @@ func (e *edit) raise(rec *catalogv1.Record) bool {
 // raiseForRollout makes a record urgent whenever an urgent rollout changes it: at the start, at each wave, and in a
 // rollback.
 func (e *edit) raiseForRollout(rec *catalogv1.Record) {
-	id, byRollout := strings.CutPrefix(e.by, "rollout/")
-	if r := e.readRollout(id); byRollout && r.GetUrgent() && !r.Settled {
+	if r := e.readRollout(RolloutOfPublisher(e.by)); r.GetUrgent() && !r.Settled {
 		if it := itemOf(r, RefOf(rec)); it != nil && !e.m.covered(it) {
 			e.raise(rec)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // described writes lines with a name and a value, and sections with a heading.
@@ -323,7 +324,7 @@ func (d Describe) writeRef(b *described) {
 	b.line("Platforms", strings.Join(d.Platforms, ", "))
 	b.line("Revision", count(r.Revision))
 	published := strings.TrimSpace(stamp(r.PublishedAt) + " by " + cmp.Or(r.PublishedBy, "an unknown user"))
-	if r.Origin != "" || !strings.HasPrefix(r.PublishedBy, "rollout/") { // a rollout publishes at no site
+	if r.Origin != "" || catalog.RolloutOfPublisher(r.PublishedBy) == "" { // a rollout publishes at no site
 		published += " at " + cmp.Or(r.Origin, "an unknown site")
 	}
 	b.line("Published", published)

@@ -129,6 +129,8 @@ type RolloutGroup struct {
 	Attempts uint32     `json:"attempts"`
 	// WaitedSeconds is the time that counts for the deadline. It is updated only from time to time.
 	WaitedSeconds float64 `json:"waitedSeconds,omitempty"`
+
+	frozen bool // a freeze keeps the rollout from changing the group
 }
 
 // RolloutGate is one gate of a wave.
@@ -483,7 +485,7 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 	return RolloutGroup{
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
 		Released: moment(g.GetReleased()), Since: moment(g.GetSince()), Attempts: g.GetAttempts(),
-		WaitedSeconds: seconds(g.GetWaited()),
+		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
 	}
 }
 

@@ -405,6 +405,14 @@ func TestRollout_FrozenGroups(t *testing.T) {
 	if text := view.RolloutOf(r, nil, &now).Text(view.Style{}); !strings.Contains(text, hint) || strings.Contains(text, past) {
 		t.Errorf("it does not say how to take back the frozen group:\n%s", text)
 	}
+	r.Groups[0].Reason, r.Groups[0].Obstacle = "frozen pipes", catalogv1.Obstacle_OBSTACLE_NONE
+	if text := view.RolloutOf(r, nil, &now).Text(view.Style{}); strings.Contains(text, hint) {
+		t.Errorf("it takes a person's reason for a freeze:\n%s", text)
+	}
+	r.Groups[0].Reason, r.Groups[0].Obstacle = "other words", catalogv1.Obstacle_OBSTACLE_FREEZE
+	if text := view.RolloutOf(r, nil, &now).Text(view.Style{}); !strings.Contains(text, hint) {
+		t.Errorf("it ignores the obstacle:\n%s", text)
+	}
 	r.Undone.Frozen = &catalogv1.Exception{Past: "freezes", By: "bob", At: before(time.Minute), Reason: "it leaks"}
 	doc := view.RolloutOf(r, nil, &now)
 	if text := doc.Text(view.Style{}); strings.Contains(text, hint) || !strings.Contains(text, past) {

@@ -195,7 +195,7 @@ func refusedByCheck(g RolloutGate) bool {
 
 // keepsFrozen reports whether a group keeps a release that was rolled back, because of a freeze.
 func keepsFrozen(g RolloutGroup) bool {
-	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && strings.HasPrefix(g.Reason, catalog.ObservedFrozen)
+	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.frozen
 }
 
 // text says who decided it, and why.

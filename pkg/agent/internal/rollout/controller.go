@@ -134,7 +134,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
 	active, signed := map[string]bool{}, map[string][]catalog.Ref{}
-	late := snap.Level() >= 3 && now.Sub(c.joinedAt) >= joinEvery
+	late := snap.Level() >= catalog.RolloutLevel && now.Sub(c.joinedAt) >= joinEvery
 	if late {
 		c.joinedAt = now
 	}

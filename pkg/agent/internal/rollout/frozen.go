@@ -82,6 +82,7 @@ func (c *Controller) passFreezes(
 	case !frozen:
 	case why == "":
 		seen.State, seen.Reason = catalog.ObservedPending, "in spite of the freeze "+seen.GetReason()
+		seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	default:
 		seen.Reason += "; " + why
 	}

@@ -15,7 +15,7 @@ import (
 // logStep writes a line if a rollout starts, pauses, fails, goes back or ends. It ignores other steps.
 func logStep(logger *slog.Logger, s Step) {
 	phase := s.Kind
-	text, reason, _ := strings.Cut(s.step.GetText(), ": ")
+	reason := catalog.StepReason(s.step)
 	switch s.Kind {
 	case "started":
 		if kindOf(s.step) == catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK { // the step before it is the start
@@ -23,7 +23,7 @@ func logStep(logger *slog.Logger, s Step) {
 		}
 		phase = s.step.GetPhase()
 	case "superseded":
-		phase, reason = s.step.GetPhase(), text
+		phase, reason = s.step.GetPhase(), s.step.GetText()
 		if phase != catalog.RolloutAborted && phase != catalog.RolloutRolledBack { // it continues with its other refs
 			return
 		}

@@ -25,7 +25,7 @@ const (
 // steps that need no attention.
 func messageOf(s Step, now time.Time) string {
 	r := s.rollout
-	text, reason, _ := strings.Cut(s.step.GetText(), ": ")
+	reason := catalog.StepReason(s.step)
 	by := ""
 	if actor := s.step.GetActor(); actor != "fanout" {
 		by = " by " + oneLineUpTo(actor, 40)
@@ -40,7 +40,7 @@ func messageOf(s Step, now time.Time) string {
 		command("Follow it", "watch")
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
 		asks, waits = true, r.GetPhase() == catalog.RolloutAwaitingApproval && isLast(s)
-		what, reason = "waits for approval", text+"; "+progressOf(r)
+		what, reason = "waits for approval", "wave "+s.step.GetWave()+"; "+progressOf(r)
 		command("An approver has to decide", "approve")
 		command("or", "reject")
 	case s.Kind == "paused":
@@ -80,7 +80,7 @@ func messageOf(s Step, now time.Time) string {
 		what = "was aborted" + by + "; groups keep what they show"
 		command("To go back", "rollback")
 	case s.Kind == "superseded":
-		what, reason = "is "+text, "the newer rollout was started"+by
+		what, reason = "is "+s.step.GetText(), "the newer rollout was started"+by
 	default:
 		return ""
 	}

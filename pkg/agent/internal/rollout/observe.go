@@ -147,7 +147,8 @@ var observedRank = map[string]int{
 // if all content is there, since it would not show the release. A group that shows what it should is delivered,
 // whatever happened since.
 func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
-	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedDelivered}
+	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedDelivered,
+		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
 	health := o.groups[g.GetGroup()]
 	if health == nil {
 		out.State, out.Reason = catalog.ObservedOffline, "the group is no longer known"
@@ -226,11 +227,13 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 // addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
 func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable string) {
 	if why := o.Frozen(r, g.GetGroup()); why != "" {
-		out.State, out.Reason = catalog.ObservedFrozen, why
+		out.State, out.Reason, out.Obstacle = catalog.ObservedFrozen, why, catalogv1.Obstacle_OBSTACLE_FREEZE
 	} else if isUnreleased(g) && unreachable != "" && out.GetState() != catalog.ObservedFailed {
 		out.State, out.Reason = catalog.ObservedOffline, unreachable
 	} else if out.GetState() == catalog.ObservedPending {
-		out.Reason = cmp.Or(o.waitsForBudget(r, g.GetGroup()), out.GetReason())
+		if why := o.waitsForBudget(r, g.GetGroup()); why != "" {
+			out.Reason, out.Obstacle = why, catalogv1.Obstacle_OBSTACLE_BUDGET
+		}
 	}
 }
 

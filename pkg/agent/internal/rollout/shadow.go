@@ -54,7 +54,8 @@ func (o *observer) takingPart(
 // watched returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
 // there, such as Harbor's replication. Otherwise the group is to be skipped.
 func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
-	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedStaged}
+	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedStaged,
+		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
 	if isUnreleased(g) {
 		return out
 	}
@@ -86,7 +87,7 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 	}
 	slices.Sort(out.Sites)
 	if lacks {
-		out.State, out.Reason = catalog.ObservedPending, inShadowMode
+		out.State, out.Reason, out.Obstacle = catalog.ObservedPending, inShadowMode, catalogv1.Obstacle_OBSTACLE_SHADOW
 		if catalog.Ended(r) { // then nothing is skipped any more
 			out.State = catalog.ObservedOffline
 		}
@@ -101,7 +102,8 @@ func (c *Controller) skipWatched(ctx context.Context, r *catalogv1.Rollout, seen
 		return false
 	}
 	for i, g := range r.GetGroups() {
-		if seen[i].GetReason() != inShadowMode || g.GetPhase() != catalog.GroupRunning && g.GetPhase() != catalog.GroupRollingBack {
+		if seen[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW ||
+			g.GetPhase() != catalog.GroupRunning && g.GetPhase() != catalog.GroupRollingBack {
 			continue
 		}
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{

@@ -89,7 +89,7 @@ func tagsOf(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Reco
 
 // of returns the signatures, with a tag each, of what a rollout still has to release.
 func (s *signatures) of(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
-	if s == nil || snap.Level() < 3 || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
+	if s == nil || snap.Level() < catalog.RolloutLevel || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
 	}
 	for _, it := range r.GetItems() {
@@ -114,7 +114,7 @@ type wanted struct {
 // changed the catalog.
 func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
 	revision := snap.Position().GetRevision()
-	if s == nil || snap.Level() < 3 || revision == s.seen {
+	if s == nil || snap.Level() < catalog.RolloutLevel || revision == s.seen {
 		return false
 	}
 	todo, placed := s.missing(snap)
@@ -139,7 +139,7 @@ func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (chang
 }
 
 // publisher returns the publisher of what follows from a promotion.
-func publisher(p desired.Promotion) string { return "rollout/" + p.Rollout }
+func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.Rollout) }
 
 // missing returns what is to be published, and the promotions whose signatures were looked for.
 func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[desired.PromotionKey]bool) {

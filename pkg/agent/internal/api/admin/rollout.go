@@ -102,7 +102,7 @@ func (s *Server) steerRollout(
 	if r == nil {
 		return s.steerArchived(req)
 	}
-	if req.GetVerb() == catalog.SteerContinue && s.Parts.Node.Catalog().Level() < 3 {
+	if req.GetVerb() == catalog.SteerContinue && s.Parts.Node.Catalog().Level() < catalog.RolloutLevel {
 		return nil, promotion.Older("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {

@@ -29,7 +29,7 @@ func (pl *Planner) Supersede(
 	case !slices.Contains([]string{"", catalog.OthersFinish, catalog.OthersRollback}, start.GetOthers()):
 		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", start.GetOthers(), catalog.OthersFinish,
 			catalog.OthersRollback)
-	case start.GetOthers() != "" && snap.Level() < 3:
+	case start.GetOthers() != "" && snap.Level() < catalog.RolloutLevel:
 		return Older("choose what happens to the other refs")
 	}
 	file := start.GetRollout().GetRelease()
@@ -43,7 +43,7 @@ func (pl *Planner) Supersede(
 		}
 		s := superseded(r, start.GetRollout().GetItems())
 		resp.Superseded = append(resp.Superseded, s)
-		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= 3))
+		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= catalog.RolloutLevel))
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ func (pl *Planner) Changing(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
 ) (changing, unchanged []*catalogv1.RolloutItem, before *catalogv1.Rollout) {
 	snap := pl.Node.Catalog()
-	if snap.Level() < 3 {
+	if snap.Level() < catalog.RolloutLevel {
 		return items, nil, nil
 	}
 	for _, it := range items {

@@ -2,7 +2,6 @@ package desired
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -99,12 +98,7 @@ func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back 
 }
 
 // ChangedBy returns the rollout that made the last change of a record, or "".
-func ChangedBy(rec *catalogv1.Record) string {
-	if id, ok := strings.CutPrefix(rec.GetPublishedBy(), "rollout/"); ok {
-		return id
-	}
-	return ""
-}
+func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher(rec.GetPublishedBy()) }
 
 // WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
 func WithdrawnBy(raw *catalogv1.Record, group, ours string) string {
