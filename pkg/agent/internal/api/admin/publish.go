@@ -435,6 +435,7 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 			out.Copies++
 		}
 	}
+	out.Urgent = catalog.Urgent(rec, time.Now())
 	notes := []string{urgentNote(rec)}
 	for _, site := range w.GetSites() {
 		if causes.Exact(site.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, site.GetReason()) {

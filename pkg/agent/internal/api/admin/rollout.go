@@ -115,7 +115,7 @@ func (s *RolloutHandlers) steerRollout(
 	if r == nil {
 		return s.steerArchived(req)
 	}
-	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < 3 {
+	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < catalog.RolloutLevel {
 		return nil, promotion.Older("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {

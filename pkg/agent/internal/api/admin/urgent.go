@@ -23,7 +23,7 @@ func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*ca
 	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)
 }
 
-// urgentNote says until when a record is urgent; "" if it is not. fanoutctl recognises its first words.
+// urgentNote says until when a record is urgent; "" if it is not. An older fanoutctl reads its first words.
 func urgentNote(rec *catalogv1.Record) string {
 	if !catalog.Urgent(rec, time.Now()) {
 		return ""

@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
 )
 
 // noRoute returns a client whose calls all fail.
@@ -39,7 +40,7 @@ func whyAbsent(err error) string {
 func changeError(child string, err error) error {
 	code, text := status.Code(err), wording.Of(err)
 	switch {
-	case code == codes.Unimplemented, code == codes.PermissionDenied && strings.Contains(text, "may not call"):
+	case callerr.TooOld(err):
 		return status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
 			"or thaw, you can also ask one of them", child)
 	case !strings.HasPrefix(text, child): // otherwise a group further down has added the name
