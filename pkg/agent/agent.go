@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -283,35 +282,10 @@ func (a *Agent) Run(ctx context.Context) error {
 		return a.Node.Run(gctx)
 	})
 	g.Go(func() error { return a.sites.Fetcher.Run(gctx) })
-	g.Go(func() error { a.runWithCatalog(gctx); return nil })
-	g.Go(func() error { a.health.Run(gctx); return nil })
-	g.Go(func() error { a.follower.FollowRoster(gctx); return nil })
-	g.Go(func() error { a.rollouts.Run(gctx); return nil })
-	g.Go(func() error { a.Events.ReportContacts(gctx, a.Node, a.Config.Group); return nil })
-	g.Go(func() error { a.applyInitialAccess(gctx); return nil })
-	g.Go(func() error { a.watchFaults(gctx); return nil })
-	if !a.Config.Headquarters() {
-		g.Go(func() error { a.links.Run(gctx); return nil })
-	}
-	if a.Config.Authority.Dir != "" {
-		g.Go(func() error { a.issuer.WatchAuthority(gctx); return nil })
-	}
 	if a.Identity != nil {
 		a.Identity.Refuse(a.issuer.Refuse)
-		g.Go(func() error { a.issuer.WatchRevocations(gctx); return nil })
-		g.Go(func() error { a.issuer.DeleteVoidTokens(gctx); return nil })
 	}
-	if a.Config.TLS.Renew {
-		g.Go(func() error { a.issuer.KeepCertificate(gctx); return nil })
-	}
-	if a.Registry != nil {
-		g.Go(func() error { a.monitor.Run(gctx); return nil })
-		g.Go(func() error { a.sweeper.Run(gctx); return nil })
-		g.Go(func() error { a.sweeper.WatchRecent(gctx); return nil })
-		g.Go(func() error { a.history.KeepMarker(gctx); return nil })
-		g.Go(func() error { a.webhooks.Run(gctx); return nil })
-		g.Go(func() error { a.auditor.ScrubForever(gctx); return nil })
-	}
+	g.Go(func() error { runAll(gctx, a.loops()); return nil })
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
 	err = g.Wait()
@@ -319,28 +293,4 @@ func (a *Agent) Run(ctx context.Context) error {
 		return nil
 	}
 	return err
-}
-
-// runWithCatalog runs the parts that act on the catalog, from when the log is replayed until ctx ends.
-func (a *Agent) runWithCatalog(ctx context.Context) {
-	if !a.member.WaitForCatalog(ctx) {
-		return
-	}
-	var parts sync.WaitGroup
-	defer parts.Wait()
-	parts.Go(func() { a.follower.FollowCatalog(ctx) })
-	parts.Go(func() { a.expiry.Run(ctx) })
-	parts.Go(func() { a.purger.Run(ctx) })
-	if a.Config.Headquarters() {
-		parts.Go(func() { a.pins.EndPins(ctx) })
-	}
-	if a.Registry == nil {
-		return
-	}
-	parts.Go(func() { a.deliverer.Dates.Run(ctx) })
-	parts.Go(func() { a.missing.Run(ctx) })
-	parts.Go(func() { a.history.CountExisting(ctx) })
-	parts.Go(func() { a.keeper.Work(ctx) })
-	parts.Go(func() { a.publisher.CheckAnnounced(ctx) })
-	parts.Go(func() { a.pins.PinPushes(ctx) })
 }

@@ -101,7 +101,7 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	})
 	a.throttle = &budgets.Throttle{
 		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
-		Unpark: func() { a.queue.Wake(queue.Link) }, Logger: a.Logger,
+		Queue: a.queue, Logger: a.Logger,
 	}
 	return err
 }

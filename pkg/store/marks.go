@@ -13,8 +13,8 @@ type Mark string
 
 // The marks. The first release had Listed and Begun, and stored them in the same way.
 const (
-	// Held means that the repository has the manifest.
-	Held Mark = "manifest"
+	// HasManifest means that the repository has the manifest.
+	HasManifest Mark = "manifest"
 	// Listed means that the repository lists the manifest as a referrer of its subject.
 	Listed Mark = "referrers"
 	// Begun means that a delivery of the manifest to the repository has started.
@@ -35,7 +35,7 @@ func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
 		return err
 	}
 	err = s.updatePlaces("cache.marks.put", keys, func(b *bolt.Bucket, _ int, k []byte) error {
-		if mark == Held {
+		if mark == HasManifest {
 			// This replaces the entry of the first release, which did not state that it is a manifest.
 			plain := k[:len(k)-len(mark.suffix())]
 			if v := b.Get(plain); v != nil && len(v) == 0 {
@@ -55,12 +55,12 @@ func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
 // Forget removes blobs and manifests from the records of a repository. It keeps Begun, because the deliveries
 // that bring them again have already started.
 func (s *Store) Forget(repo string, digests ...string) error {
-	return s.forget(repo, digests, "", Held.suffix(), Listed.suffix())
+	return s.forget(repo, digests, "", HasManifest.suffix(), Listed.suffix())
 }
 
 // ForgetAll is Forget for content that is gone for good, so that a later delivery counts as the first one.
 func (s *Store) ForgetAll(repo string, digests ...string) error {
-	return s.forget(repo, digests, "", Held.suffix(), Listed.suffix(), Begun.suffix())
+	return s.forget(repo, digests, "", HasManifest.suffix(), Listed.suffix(), Begun.suffix())
 }
 
 func (s *Store) forget(repo string, digests []string, suffixes ...string) error {
@@ -87,7 +87,7 @@ func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
 // MayHold reports whether a repository is known to have a manifest. It also accepts an entry of the first
 // release, which may be about a blob with the same digest.
 func (s *Store) MayHold(repo, digest string) (bool, error) {
-	if held, err := s.Marked(repo, Held, digest); held || err != nil {
+	if held, err := s.Marked(repo, HasManifest, digest); held || err != nil {
 		return held, err
 	}
 	v, err := s.place(repo, "", digest)

@@ -20,7 +20,7 @@ func TestManifestIsNotBlob(t *testing.T) {
 	known := func() []bool {
 		t.Helper()
 		var out []bool
-		for _, mark := range []store.Mark{store.Held, store.Listed, store.Begun} {
+		for _, mark := range []store.Mark{store.HasManifest, store.Listed, store.Begun} {
 			has, err := s.Marked("team/app", mark, d)
 			if err != nil {
 				t.Fatal(err)
@@ -48,7 +48,7 @@ func TestManifestIsNotBlob(t *testing.T) {
 	}{
 		{"a delivery begins", func() error { return s.MarkManifests("team/app", store.Begun, d) },
 			[]bool{false, false, true, false, false}},
-		{"the manifest is put", func() error { return s.MarkManifests("team/app", store.Held, d) },
+		{"the manifest is put", func() error { return s.MarkManifests("team/app", store.HasManifest, d) },
 			[]bool{true, false, true, true, false}},
 		{"it is listed", func() error { return s.MarkManifests("team/app", store.Listed, d) },
 			[]bool{true, true, true, true, false}},
@@ -70,7 +70,7 @@ func TestManifestIsNotBlob(t *testing.T) {
 			t.Fatalf("%s (-want +got):\n%s", step.what, diff)
 		}
 	}
-	if err := s.MarkManifests("team/app", store.Held, d); err != nil {
+	if err := s.MarkManifests("team/app", store.HasManifest, d); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.ForgetDigest(d); err != nil {
@@ -129,7 +129,7 @@ func TestPlacesOfFirstRelease(t *testing.T) {
 	}
 	has, err := s.HasBlob("old", d)
 	check("has the blob", has, err, false)
-	has, err = s.Marked("old", store.Held, d)
+	has, err = s.Marked("old", store.HasManifest, d)
 	check("has the manifest", has, err, false)
 	has, err = s.MayHold("old", d)
 	check("may have the manifest", has, err, true)
@@ -137,7 +137,7 @@ func TestPlacesOfFirstRelease(t *testing.T) {
 	check("lists it", has, err, true)
 	has, err = s.Marked("old", store.Begun, d)
 	check("was begun", has, err, true)
-	if err := s.MarkManifests("old", store.Held, d); err != nil {
+	if err := s.MarkManifests("old", store.HasManifest, d); err != nil {
 		t.Fatal(err)
 	}
 	if repos, err := s.BlobRepositories(d); err != nil || !cmp.Equal(repos, []string{"new"}) {

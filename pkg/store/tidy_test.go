@@ -21,7 +21,7 @@ func TestDropManifests_KeepsWhatIsInUseOrIndexed(t *testing.T) {
 	put := func(content string) string {
 		m := store.Manifest{MediaType: "a/b", Digest: digests.Of([]byte(content), ""), Content: []byte(content)}
 		check(s.PutManifests(m))
-		check(s.MarkManifests("app", store.Held, m.Digest))
+		check(s.MarkManifests("app", store.HasManifest, m.Digest))
 		check(s.MarkManifests("app", store.Begun, m.Digest))
 		return m.Digest
 	}

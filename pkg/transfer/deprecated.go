@@ -6,3 +6,8 @@ import "time"
 //
 // Deprecated: it is too short for a slow link, and no connection uses it.
 const KeepaliveTimeout = 5 * time.Second
+
+// NoPlace is the earlier name of SpoolTooSmall.
+//
+// Deprecated: use SpoolTooSmall.
+func NoPlace(err error) bool { return SpoolTooSmall(err) }

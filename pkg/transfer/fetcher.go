@@ -186,7 +186,7 @@ func (f *Fetcher) Run(ctx context.Context) error {
 // so that a reader can follow, or when the blob is complete, or with the reason for the failure. The caller
 // must release the returned Flight.
 //
-// NoPlace reports true for the error if the spool cannot hold the whole blob.
+// SpoolTooSmall reports true for the error if the spool cannot hold the whole blob.
 func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 	if err := f.admit(ctx, req); err != nil {
 		return nil, err

@@ -195,7 +195,7 @@ func (fl *flight) run() {
 		fl.have.Store(fl.size)
 		fl.f.metrics.duration.Observe(time.Since(fl.since).Seconds())
 		fl.f.remember(fl.digest)
-	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), NoPlace(err), errors.Is(err, ErrLater):
+	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), SpoolTooSmall(err), errors.Is(err, ErrLater):
 		result = "cancelled"
 	default:
 		result = "failed"

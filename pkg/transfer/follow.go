@@ -118,7 +118,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	ctx, stop := s.untilLater(ctx, req.GetDigest())
 	defer stop()
 	fl, err := s.cfg.ReadThrough(ctx, req)
-	if NoPlace(err) && s.cfg.PassOn != nil && req.GetDelta() == nil {
+	if SpoolTooSmall(err) && s.cfg.PassOn != nil && req.GetDelta() == nil {
 		return s.passOn(asker, req, out)
 	}
 	if err != nil {

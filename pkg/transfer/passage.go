@@ -15,9 +15,9 @@ import (
 // to the own registry. All others get ErrLater until the registry has the complete blob. If no registry of
 // this site needs the blob, its ranges are relayed to the site that asks for them: see Relay.
 
-// NoPlace reports whether a fetch failed because the spool cannot hold the whole blob, now or ever. Pass may
+// SpoolTooSmall reports whether a fetch failed because the spool cannot hold the whole blob, now or ever. Pass may
 // succeed then.
-func NoPlace(err error) bool {
+func SpoolTooSmall(err error) bool {
 	return errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrSpoolFull)
 }
 

@@ -39,7 +39,7 @@ func later(_ *transfer.FetcherConfig, sc *transfer.ServerConfig) {
 
 // receive uploads a blob that the spool cannot hold to a site's registry.
 func (s *site) receive(ctx context.Context, b blob) error {
-	if fl, err := s.fetcher.Fetch(ctx, b.request()); !transfer.NoPlace(err) {
+	if fl, err := s.fetcher.Fetch(ctx, b.request()); !transfer.SpoolTooSmall(err) {
 		if err == nil {
 			fl.Release()
 		}

@@ -59,7 +59,7 @@ type ServerConfig struct {
 	// ReadThrough starts to fetch content that this site lacks, or returns ErrNotFound if it does not. The
 	// server releases the flight. It may be nil.
 	ReadThrough func(ctx context.Context, req *transferv1.FetchRequest) (*Flight, error)
-	// PassOn relays a range that ReadThrough cannot get because the spool cannot hold the blob (see NoPlace).
+	// PassOn relays a range that ReadThrough cannot get because the spool cannot hold the blob (see SpoolTooSmall).
 	// It is Fetcher.Relay, or returns ErrLater if the own registry will have the blob. It may be nil.
 	PassOn func(ctx context.Context, req *transferv1.FetchRequest) (*Relay, error)
 	// ConfirmMissing searches further for blobs that this site lacks. It returns the blobs that cannot be

@@ -28,7 +28,7 @@ func TestYield(t *testing.T) {
 				b := c.blob(1 << 20)
 				wg.Go(func() {
 					err := s.fetch(t.Context(), b)
-					if transfer.NoPlace(err) {
+					if transfer.SpoolTooSmall(err) {
 						err = s.receive(t.Context(), b)
 					}
 					if err != nil {

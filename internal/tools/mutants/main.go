@@ -54,8 +54,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a site knows what it did itself: forget the base",
 		file:      "pkg/agent/internal/site/refs/stored.go",
-		old:       "	if err := t.put(catalog.RefOf(rec), st); err != nil {\n",
-		broken:    "	if err := t.put(catalog.RefOf(rec), store.RefState{}); err != nil {\n",
+		old:       "	if err := t.put(catalog.RefOf(wanted), st); err != nil {\n",
+		broken:    "	if err := t.put(catalog.RefOf(wanted), store.RefState{}); err != nil {\n",
 		pkg:       "./integration", test: "TestDrift",
 		says: "where says drifted of app/web:changes at rp-a: not within",
 		sim:  "TestThreeTiers", simSays: "monotonic: ",

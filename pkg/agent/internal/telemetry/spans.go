@@ -107,16 +107,16 @@ func recordTrace(rec *catalogv1.Record) string {
 // TraceCause returns the span that caused a tag to change from the digest that it shows: that of the record,
 // as this group should show it. On the way back from a release it is that of the promotion, so that a rollout
 // and its rollback are one trace.
-func TraceCause(raw, rec *catalogv1.Record, group, ours string) string {
-	if rollout, back := desired.RolloutOf(raw, group, ours); back {
-		for _, r := range raw.GetReleases() {
+func TraceCause(record, rec *catalogv1.Record, group, observed string) string {
+	if rollout, back := desired.RolloutOf(record, group, observed); back {
+		for _, r := range record.GetReleases() {
 			if r.GetRollout() == rollout {
 				return r.GetTraceparent()
 			}
 		}
 	}
-	if catalog.Tombstone(raw) {
-		return raw.GetRemovalTraceparent()
+	if catalog.Tombstone(record) {
+		return record.GetRemovalTraceparent()
 	}
 	return rec.GetTraceparent()
 }

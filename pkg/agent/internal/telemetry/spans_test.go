@@ -28,10 +28,10 @@ func TestTraceCause(t *testing.T) {
 		}}
 	}
 	for _, c := range []struct {
-		name string
-		raw  *catalogv1.Record
-		ours string
-		want string
+		name     string
+		record   *catalogv1.Record
+		observed string
+		want     string
 	}{
 		{"a push", &catalogv1.Record{Target: d("new"), Traceparent: "push"}, "old", "push"},
 		{"a release", released("hq/gd"), "old", "second"},
@@ -42,7 +42,7 @@ func TestTraceCause(t *testing.T) {
 		{"a deletion without a trace", &catalogv1.Record{Target: d("old"), Deleted: true}, "old", ""},
 		{"nothing", nil, "old", ""},
 	} {
-		if got := TraceCause(c.raw, catalog.Project(c.raw, "hq/gd"), "hq/gd", c.ours); got != c.want {
+		if got := TraceCause(c.record, catalog.Project(c.record, "hq/gd"), "hq/gd", c.observed); got != c.want {
 			t.Errorf("%s: %q, want %q", c.name, got, c.want)
 		}
 	}

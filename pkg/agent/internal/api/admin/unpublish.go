@@ -185,7 +185,7 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 func (s *RecordHandlers) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Registry != nil {
-		at := catalog.Ref{Repository: s.Registry.PlaceOf(ref.Repository, digest), Tag: ref.Tag}
+		at := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
 		target, _, err := s.Content.ReadClosure(ctx, at.Repository, digest)
 		if err == nil {
 			err = s.Auditor.CheckContent(ctx, at, target)

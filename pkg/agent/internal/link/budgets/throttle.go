@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -43,7 +44,7 @@ type Throttle struct {
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
 	Report  wait.Notifier // set when Sending changes
-	Unpark  func()        // called when content that was stopped may be able to come
+	Queue   *queue.Queue
 	Logger  *slog.Logger
 
 	sending atomic.Bool
@@ -116,7 +117,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	t.Fetcher.SetBudget(b)
 	if b.Stop != t.stop || b.UrgentExceeds != t.exceeds {
 		t.stop, t.exceeds = b.Stop, b.UrgentExceeds
-		t.Unpark()
+		t.Queue.Wake(queue.Link)
 	}
 	// A former carrier would finish its blobs at the full rate, beside the new one.
 	leaves := b.Limited && roster.Carrier != "" && !roster.IsCarrier

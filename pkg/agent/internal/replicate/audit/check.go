@@ -183,15 +183,15 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 }
 
 // checkAhead checks the content of a record that its tag does not show here yet.
-func (c *checker) checkAhead(ctx context.Context, raw, rec *catalogv1.Record) ([]local.Defect, error) {
-	l := &defects{ref: catalog.RefOf(raw), note: "; it should be here ahead of a release"}
-	for _, t := range catalog.Content(raw) {
-		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(raw) {
+func (c *checker) checkAhead(ctx context.Context, record, rec *catalogv1.Record) ([]local.Defect, error) {
+	l := &defects{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
+	for _, t := range catalog.Content(record) {
+		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(record) {
 			continue
 		}
-		c.enter(c.site.Registry.PlaceOf(raw.GetRepository(), t.Descriptor.GetDigest()))
+		c.enter(c.site.Registry.LocationOf(record.GetRepository(), t.Descriptor.GetDigest()))
 		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
-			if err := c.checkRoot(ctx, raw, root, l.add); err != nil {
+			if err := c.checkRoot(ctx, record, root, l.add); err != nil {
 				return l.list, err
 			}
 		}

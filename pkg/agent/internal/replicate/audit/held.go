@@ -20,8 +20,8 @@ import (
 type heldContent struct {
 	// rec has the ref, the target and its referrers, and the revision for requesting them from other sites.
 	rec *catalogv1.Record
-	// place is the repository that has the hold.
-	place string
+	// location is the repository that has the hold.
+	location string
 	// why is a sentence that says why it is held.
 	why string
 	// alone is set if other sites may not have it.
@@ -64,14 +64,14 @@ func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldConten
 		}
 	}
 	for i, h := range out {
-		out[i].place = x.Registry.PlaceOf(repo, h.rec.GetTarget().GetDigest())
+		out[i].location = x.Registry.LocationOf(repo, h.rec.GetTarget().GetDigest())
 	}
 	return out, nil
 }
 
 // checkHeld checks held content and the tag that holds it. It returns an error only if ctx ended.
 func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
-	c.enter(h.place)
+	c.enter(h.location)
 	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
 	for _, root := range desired.Roots(h.rec) {
 		if err := c.checkRoot(ctx, h.rec, root, l.add); err != nil {

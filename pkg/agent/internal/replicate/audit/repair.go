@@ -32,8 +32,8 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 			continue
 		}
 		damaged := d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
-		if place := d.Ref.Repository + "@" + d.Digest; damaged && !dropped[place] {
-			dropped[place] = true
+		if location := d.Ref.Repository + "@" + d.Digest; damaged && !dropped[location] {
+			dropped[location] = true
 			why, err := x.dropDamaged(ctx, d)
 			if err != nil {
 				return obstacles, err
@@ -96,8 +96,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// refsContaining returns the live records that contain a digest, and have their content in one of some sorted places.
-func (x *Auditor) refsContaining(ctx context.Context, digest string, places []string) (out []*catalogv1.Record) {
+// refsContaining returns the live records that contain a digest, and have their content in one of some sorted repositories.
+func (x *Auditor) refsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
 		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) &&
@@ -105,14 +105,14 @@ func (x *Auditor) refsContaining(ctx context.Context, digest string, places []st
 			out = append(out, rec)
 		}
 	}
-	for _, repo := range places {
+	for _, repo := range locations {
 		for rec := range snap.Repository(repo) {
 			add(rec)
 		}
 	}
-	if slices.Contains(places, registry.HeldRepository) {
+	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
-			if _, added := slices.BinarySearch(places, rec.GetRepository()); !added && len(rec.GetReleases()) > 0 {
+			if _, added := slices.BinarySearch(locations, rec.GetRepository()); !added && len(rec.GetReleases()) > 0 {
 				add(rec)
 			}
 		}

@@ -57,8 +57,8 @@ type scrubber struct {
 	saved time.Time
 }
 
-// place maps a position to a number between 0 and 1.
-func place(hexDigest string) float64 {
+// fraction maps a position to a number between 0 and 1.
+func fraction(hexDigest string) float64 {
 	var b [8]byte
 	_, _ = hex.Decode(b[:], []byte(hexDigest[:min(len(hexDigest), 16)]))
 	return float64(binary.BigEndian.Uint64(b[:])) / (1 << 64)
@@ -66,7 +66,7 @@ func place(hexDigest string) float64 {
 
 // sliceEnd returns the first position after the slice of a position; empty: it is the last slice.
 func sliceEnd(hexDigest string) string {
-	n := int(place(hexDigest)*scrubSlices) + 1
+	n := int(fraction(hexDigest)*scrubSlices) + 1
 	if n >= scrubSlices {
 		return ""
 	}
@@ -107,7 +107,7 @@ func (s *scrubber) keep(now bool) {
 
 // pass does the rest of a pass. It returns false if ctx ended.
 func (s *scrubber) pass(ctx context.Context) bool {
-	begin, from := time.Now(), max(place(s.state.At), s.state.Done)
+	begin, from := time.Now(), max(fraction(s.state.At), s.state.Done)
 	// An interval that was made shorter since counts at once.
 	left := min(max(time.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
 	due := func(p float64) bool {
@@ -117,7 +117,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
-			if !due(max(place(item.Prefix+item.Digest), item.Due)) {
+			if !due(max(fraction(item.Prefix+item.Digest), item.Due)) {
 				return false
 			}
 			for !s.check(ctx, item) {
@@ -134,7 +134,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 		if end == "" {
 			return due(1)
 		}
-		if !due(place(end)) {
+		if !due(fraction(end)) {
 			return false
 		}
 		s.state.At = end

@@ -35,9 +35,9 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			if before != "" && hash >= before {
 				return
 			}
-			begin, end := place(hash), 1.0
+			begin, end := fraction(hash), 1.0
 			if i+1 < len(hashes) {
-				end = place(hashes[i+1])
+				end = fraction(hashes[i+1])
 			}
 			from, begun := strings.CutPrefix(after, hash)
 			if !begun {
@@ -45,7 +45,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			}
 			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
 			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, add) {
-				if it.Prefix, it.Due = hash, begin+(end-begin)*place(it.Digest); !yield(it) {
+				if it.Prefix, it.Due = hash, begin+(end-begin)*fraction(it.Digest); !yield(it) {
 					return
 				}
 			}

@@ -77,7 +77,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 			for _, t := range catalog.Content(rec) {
 				repo := rec.GetRepository()
 				if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
-					repo = x.Registry.PlaceOf(repo, t.Descriptor.GetDigest())
+					repo = x.Registry.LocationOf(repo, t.Descriptor.GetDigest())
 				}
 				if t.Descriptor.GetDigest() != catalog.ExpiredBase(rec) {
 					walk(rec, t, repo)
@@ -93,8 +93,8 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
 	for _, h := range held {
-		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.place)
-		w.add(h.rec.GetTarget().GetDigest(), true, 0, h.place) // the window may have been emptied since
+		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.location)
+		w.add(h.rec.GetTarget().GetDigest(), true, 0, h.location) // the window may have been emptied since
 		w.addHold(h.rec.GetTarget().GetDigest(), repository)
 	}
 }
@@ -167,7 +167,7 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 
 // checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
 func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Fault, error) {
-	if w.A.Registry.PlaceOf(owner, digest) != c.repo {
+	if w.A.Registry.LocationOf(owner, digest) != c.repo {
 		return nil, nil
 	}
 	t, err := c.checkHoldTag(ctx, owner, digest)
@@ -189,7 +189,7 @@ func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, f
 	}
 	var diffs []local.Defect
 	for _, h := range held {
-		if t := faults[h.place]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
+		if t := faults[h.location]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
 			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
 		}
 	}
@@ -245,12 +245,12 @@ func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool
 	if len(rec.GetReleases()) > 0 {
 		return w.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
 	}
-	ours, err := w.A.Registry.Observe(ctx, ref)
+	observed, err := w.A.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
 		return true, nil // the tag can't be read, which the repair fixes
-	case ours == "":
+	case observed == "":
 		return w.A.Registry.IsListed(ctx, ref)
 	}
-	return ours == rec.GetTarget().GetDigest(), nil
+	return observed == rec.GetTarget().GetDigest(), nil
 }

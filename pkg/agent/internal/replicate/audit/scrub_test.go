@@ -92,7 +92,7 @@ func TestScrub_OncePerInterval(t *testing.T) {
 					t.Fatalf("checked %d of %d", len(r.checked), n)
 				}
 				for i, at := range r.at {
-					if want := begin.Add(time.Duration(place(r.digests[i]) * float64(week))); at.Sub(want).Abs() > time.Second {
+					if want := begin.Add(time.Duration(fraction(r.digests[i]) * float64(week))); at.Sub(want).Abs() > time.Second {
 						t.Fatalf("digest %d was checked %s from its time", i, at.Sub(want))
 					}
 				}

@@ -183,10 +183,10 @@ func (v *verifying) checkHeld(ctx context.Context) error {
 // checkRef checks the tag of a ref, and the content that should be here ahead of it. A tag that is held as it
 // is, for example by a freeze, is no difference. A tag that was changed here, and stays so by the settings,
 // is an accepted difference.
-func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refResult, error) {
-	rec, f := v.site.Desired.Project(raw), refResult{}
+func (v *verifying) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
+	rec, f := v.site.Desired.Project(record), refResult{}
 	if rec.GetDeleted() {
-		v.check.enter(raw.GetRepository())
+		v.check.enter(record.GetRepository())
 		v.check.counts.refs.Add(1)
 	} else {
 		var err error
@@ -197,7 +197,7 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 			f.diffs = acceptExpired(f.diffs)
 		}
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {
-			switch p := v.site.Refs.Pending(catalog.RefOf(raw)); {
+			switch p := v.site.Refs.Pending(catalog.RefOf(record)); {
 			case p.GetDigest() != f.shown:
 			case states.Of(p) == states.Held:
 				f.diffs, f.held = nil, true
@@ -209,10 +209,10 @@ func (v *verifying) checkRef(ctx context.Context, raw *catalogv1.Record) (refRes
 			}
 		}
 	}
-	if v.req.GetTagsOnly() || len(raw.GetReleases()) == 0 || catalog.Optional(raw) {
+	if v.req.GetTagsOnly() || len(record.GetReleases()) == 0 || catalog.Optional(record) {
 		return f, nil
 	}
-	more, err := v.check.checkAhead(ctx, raw, rec)
+	more, err := v.check.checkAhead(ctx, record, rec)
 	f.diffs = append(f.diffs, more...)
 	return f, err
 }
@@ -342,8 +342,8 @@ func (v *verifying) report() error {
 			return err
 		}
 	}
-	for raw := range v.shown() {
-		rec := v.site.Desired.Project(raw)
+	for record := range v.shown() {
+		rec := v.site.Desired.Project(record)
 		ref, want, referrers := catalog.RefOf(rec), catalog.TagDigest(rec), catalog.ReferrersOf(rec)
 		f, other := v.found[ref]
 		if want != "" {

@@ -19,23 +19,23 @@ import (
 // FetchAhead makes this registry hold all content of a pin, or of a record that has releases. If it
 // is here already, that costs only a read of the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
-	raw, _ := dr.Desired.Record(ref)
-	if !desired.HoldsContent(raw) || catalog.Optional(raw) {
+	record, _ := dr.Desired.Record(ref)
+	if !desired.HoldsContent(record) || catalog.Optional(record) {
 		dr.Refs.SetAhead(ref, 0)
-		return dr.holdSignature(ctx, raw)
+		return dr.holdSignature(ctx, record)
 	}
-	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(raw) && dr.Refs.Repair(ref) == 0 {
+	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) && dr.Refs.Repair(ref) == 0 {
 		return nil
 	}
-	if err := dr.Node.CheckRecord(raw); err != nil {
+	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
-	if len(raw.GetReleases()) == 0 {
-		return dr.holdPin(ctx, raw)
+	if len(record.GetReleases()) == 0 {
+		return dr.holdPin(ctx, record)
 	}
-	var refused error // an image that has no place must not delay those that are released
-	for _, t := range catalog.Content(raw) {
-		if err := dr.fetchTarget(ctx, ref, raw, t); errors.As(err, new(*causes.PrivateError)) {
+	var refused error // an image that has no location must not delay those that are released
+	for _, t := range catalog.Content(record) {
+		if err := dr.fetchTarget(ctx, ref, record, t); errors.As(err, new(*causes.PrivateError)) {
 			refused = err
 		} else if err != nil {
 			return err
@@ -44,12 +44,12 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if refused != nil {
 		return refused
 	}
-	dr.Refs.SetAhead(ref, raw.GetRevision())
-	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", raw.GetRevision()))
+	dr.Refs.SetAhead(ref, record.GetRevision())
+	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 	dr.Queue.Add(queue.KeyOf(ref)) // it may be complete now
-	for _, r := range raw.GetReleases() {
+	for _, r := range record.GetReleases() {
 		for _, back := range []bool{false, true} {
-			for _, m := range dr.movingWith(raw, r.GetRollout(), back) {
+			for _, m := range dr.movingWith(record, r.GetRollout(), back) {
 				// It may have waited for this content.
 				dr.Queue.Add(queue.KeyOf(catalog.RefOf(m)))
 			}
@@ -59,32 +59,32 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 }
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer.
-func (dr *Deliverer) holdPin(ctx context.Context, rec *catalogv1.Record) error {
-	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
-	held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
-	if err == nil && (!held || len(rec.GetReferrers()) > 0) { // they may be newer than the hold
-		err = dr.HoldContent(ctx, rec)
+func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record) error {
+	repo, digest := wanted.GetRepository(), wanted.GetTarget().GetDigest()
+	held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
+	if err == nil && (!held || len(wanted.GetReferrers()) > 0) { // they may be newer than the hold
+		err = dr.HoldContent(ctx, wanted)
 	}
 	if err == nil {
-		dr.Refs.SetAhead(catalog.RefOf(rec), rec.GetRevision())
-		dr.queueSignatures(repo, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
+		dr.Refs.SetAhead(catalog.RefOf(wanted), wanted.GetRevision())
+		dr.queueSignatures(repo, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
 	}
 	return err
 }
 
 // aheadReason returns why content is delivered ahead of its tag.
-func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
+func (dr *Deliverer) aheadReason(record *catalogv1.Record) string {
 	const only = "only the content for now"
-	if f, until := dr.Desired.Frozen(raw); f != nil {
+	if f, until := dr.Desired.Frozen(record); f != nil {
 		return only + ": the tag is frozen " + causes.DescribeFreeze(f, until)
 	}
-	releases := raw.GetReleases()
+	releases := record.GetReleases()
 	if len(releases) == 0 {
 		return only
 	}
 	newest := releases[len(releases)-1]
 	switch id := newest.GetRollout(); {
-	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(raw)):
+	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
 		return only
 	case id != "":
 		return only + ": the tag waits for its wave of rollout " + id
@@ -93,26 +93,26 @@ func (dr *Deliverer) aheadReason(raw *catalogv1.Record) string {
 }
 
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.
-func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, raw *catalogv1.Record, t catalog.Target) error {
-	ref := catalog.RefOf(raw)
+func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record *catalogv1.Record, t catalog.Target) error {
+	ref := catalog.RefOf(record)
 	defer dr.queueSignatures(ref.Repository, t)
-	if base := catalog.ExpiredBase(raw); base == t.Descriptor.GetDigest() {
+	if base := catalog.ExpiredBase(record); base == t.Descriptor.GetDigest() {
 		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
 	}
-	rec := &catalogv1.Record{
+	wanted := &catalogv1.Record{
 		Repository: ref.Repository, Tag: ref.Tag, Target: t.Descriptor, Referrers: t.Referrers,
-		Revision: raw.GetRevision(), Traceparent: contentTrace(raw, t.Descriptor.GetDigest()),
+		Revision: record.GetRevision(), Traceparent: contentTrace(record, t.Descriptor.GetDigest()),
 	}
-	if err := dr.checkTurnToHold(ctx, rec); err != nil {
+	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
-	return dr.Refs.WhileKept(ctx, rec, true, func(ctx context.Context) error {
+	return dr.Refs.WhileKept(ctx, wanted, true, func(ctx context.Context) error {
 		shows, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
 			return err
 		}
-		dr.Refs.BeginAhead(ref, raw.GetRevision(), shows, dr.aheadReason(raw))
-		d := newDelivery(dr, ref, rec, "")
+		dr.Refs.BeginAhead(ref, record.GetRevision(), shows, dr.aheadReason(record))
+		d := newDelivery(dr, ref, wanted, "")
 		d.worker, d.holdOnly = worker, true
 		return d.carryOut(ctx)
 	})
@@ -120,37 +120,37 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, raw *c
 
 // checkTurnToHold is CheckTurn for content that is not in the shared storage yet. One member delivers it, and
 // the others find it there.
-func (dr *Deliverer) checkTurnToHold(ctx context.Context, rec *catalogv1.Record) error {
-	digest := rec.GetTarget().GetDigest()
-	if dr.Config.Registry.Shared == "" || dr.Has(ctx, rec.GetRepository(), digest) ||
+func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
+	digest := wanted.GetTarget().GetDigest()
+	if dr.Config.Registry.Shared == "" || dr.Has(ctx, wanted.GetRepository(), digest) ||
 		dr.Desired.MayHoldPrivately() && dr.Has(ctx, registry.HeldRepository, digest) {
 		return nil
 	}
-	return dr.CheckTurn(ctx, rec)
+	return dr.CheckTurn(ctx, wanted)
 }
 
 // HoldContent makes this registry hold the target and the referrers of a record, whatever the tag shows and
 // whatever this site remembers.
-func (dr *Deliverer) HoldContent(ctx context.Context, rec *catalogv1.Record) error {
-	if err := dr.checkTurnToHold(ctx, rec); err != nil {
+func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) error {
+	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
-	d := newDelivery(dr, catalog.RefOf(rec), rec, "")
+	d := newDelivery(dr, catalog.RefOf(wanted), wanted, "")
 	d.holdOnly, d.recheckHold = true, true
 	return d.carryOut(ctx)
 }
 
-// choosePlace sets the repository into which the content goes, and the one from which it may be mounted. A registry
+// chooseLocation sets the repository into which the content goes, and the one from which it may be mounted. A registry
 // collects what no tag keeps, so what this site remembers of such content does not count.
-func (d *delivery) choosePlace(ctx context.Context) (err error) {
-	reg, repo, digest := d.site.Registry, d.ref.Repository, d.rec.GetTarget().GetDigest()
+func (d *delivery) chooseLocation(ctx context.Context) (err error) {
+	reg, repo, digest := d.site.Registry, d.ref.Repository, d.wanted.GetTarget().GetDigest()
 	d.repo, d.other = repo, ""
 	if d.holdOnly {
-		if d.repo, err = reg.PlaceAhead(ctx, repo, digest); err != nil {
+		if d.repo, err = reg.LocationAhead(ctx, repo, digest); err != nil {
 			return err
 		}
 	}
-	switch held := reg.PlaceOf(repo, digest); {
+	switch held := reg.LocationOf(repo, digest); {
 	case d.repo != repo:
 		d.other = repo
 		if d.again, err = d.site.Store.MayHold(repo, digest); err != nil || held == d.repo {
@@ -158,7 +158,7 @@ func (d *delivery) choosePlace(ctx context.Context) (err error) {
 		}
 		return errors.Join(reg.BeginHold(d.repo, repo, digest), d.forget(d.repo))
 	case held != repo:
-		if d.other, d.again = held, true; d.ours != digest {
+		if d.other, d.again = held, true; d.observed != digest {
 			return d.forget(repo)
 		}
 	}
@@ -167,7 +167,7 @@ func (d *delivery) choosePlace(ctx context.Context) (err error) {
 
 // putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
 func (d *delivery) putHold(ctx context.Context) error {
-	repo, digest := d.ref.Repository, d.rec.GetTarget().GetDigest()
+	repo, digest := d.ref.Repository, d.wanted.GetTarget().GetDigest()
 	if d.recheckHold {
 		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
 		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.repo, repo, digest))
@@ -185,5 +185,5 @@ func (d *delivery) putHold(ctx context.Context) error {
 	if err := d.site.Registry.TagHold(ctx, d.repo, repo, digest, m); err != nil {
 		return err
 	}
-	return d.site.Store.MarkManifests(d.repo, store.Held, digest)
+	return d.site.Store.MarkManifests(d.repo, store.HasManifest, digest)
 }

@@ -87,7 +87,7 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	defer func() {
 		sent, saved, opened := up.close(ctx, err)
 		if opened {
-			d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), sent, saved)
+			d.site.Refs.Receive(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()

@@ -25,13 +25,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Node is this site's member of its group. *tree.Node implements it.
-type Node interface {
-	// CheckRecord returns an error if a record's signature does not verify.
-	CheckRecord(*catalogv1.Record) error
-	Roster() tree.Roster
-}
-
 // Deliverer changes tags in this site's registry. It owns the turn of the sets of tags that move together.
 type Deliverer struct {
 	Config   *config.Config
@@ -41,10 +34,10 @@ type Deliverer struct {
 	Desired  *desired.View
 	Refs     *refs.Table
 	Source   source.Source
-	Node     Node
+	Node     *tree.Node
 	Queue    *queue.Queue
 	// MergeInput returns what is known of a ref whose tag shows a digest.
-	MergeInput func(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
+	MergeInput func(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
 	Has func(ctx context.Context, repo, digest string) bool
 	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
@@ -61,28 +54,28 @@ type Deliverer struct {
 	sets moveSets
 }
 
-// Deliver makes the registry show a record: first everything under it, then the tag. ours is the digest that the
+// Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the
 // tag shows now. After an interruption at any point it can be called again. Like all steps, it may return a *refs.Wait.
-func (dr *Deliverer) Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error {
-	m := dr.newMove(rec, ours, time.Now())
+func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
+	m := dr.newMove(wanted, observed, time.Now())
 	if m.d != nil {
 		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
 	}
-	return dr.Refs.WhileKept(ctx, rec, false, func(ctx context.Context) error {
-		dr.Refs.Begin(m.ref, rec.GetRevision(), ours)
+	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {
+		dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
 		return dr.moveAlone(ctx, m, "")
 	})
 }
 
-// Remove deletes the tag of a deleted record. The tag showed ours at a time.
-func (dr *Deliverer) Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error {
-	return dr.moveAlone(ctx, dr.newMove(rec, ours, seenAt), desired.ChangedBy(rec))
+// Remove deletes the tag of a deleted record. The tag showed the observed digest at a time.
+func (dr *Deliverer) Remove(ctx context.Context, wanted *catalogv1.Record, observed string, seenAt time.Time) error {
+	return dr.moveAlone(ctx, dr.newMove(wanted, observed, seenAt), desired.ChangedBy(wanted))
 }
 
 // Trim removes a tag that this site delivered, since the group keeps newer ones. No hold keeps its content,
 // which can be fetched again.
-func (dr *Deliverer) Trim(ctx context.Context, rec *catalogv1.Record) error {
-	ref := catalog.RefOf(rec)
+func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
+	ref := catalog.RefOf(wanted)
 	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}
@@ -91,5 +84,5 @@ func (dr *Deliverer) Trim(ctx context.Context, rec *catalogv1.Record) error {
 		why = "subscribe.tags does not select it"
 	}
 	dr.Events.Normal("Trimmed", ref.String(), why)
-	return dr.Refs.Trimmed(ref, rec.GetRevision())
+	return dr.Refs.Trimmed(ref, wanted.GetRevision())
 }

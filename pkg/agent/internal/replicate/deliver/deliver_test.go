@@ -31,7 +31,7 @@ func (s *site) before(method, tag string, f func()) {
 
 func TestDeliver_PutsTheTagLast(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
-		rec, img := s.publish("v1")
+		wanted, img := s.publish("v1")
 		digest, puts := img.Manifest.Digest, 0
 		s.before(http.MethodPut, "v1", func() {
 			puts++
@@ -44,10 +44,10 @@ func TestDeliver_PutsTheTagLast(t *testing.T) {
 				t.Errorf("the tag is put while the store has %+v, want only the intent", st)
 			}
 		})
-		s.wantError(s.Deliver(t.Context(), rec, ""), nil)
+		s.wantError(s.Deliver(t.Context(), wanted, ""), nil)
 		s.wantTags(map[string]string{"v1": digest})
 		st := s.stored("v1")
-		if puts != 1 || st.Base != digest || st.Intent != "" || s.Refs.Pending(catalog.RefOf(rec)) != nil {
+		if puts != 1 || st.Base != digest || st.Intent != "" || s.Refs.Pending(catalog.RefOf(wanted)) != nil {
 			t.Errorf("the tag was put %d times, and the store has %+v; want it delivered once", puts, st)
 		}
 		size := int64(len(img.Blobs[0]) + layerSize)
@@ -71,9 +71,9 @@ func TestDeliver_FailingSourceMovesNoTag(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			atSite(t, func(t *testing.T, s *site) {
 				old := s.show("v1")
-				rec, img := s.publish("v1")
+				wanted, img := s.publish("v1")
 				fail(s.source, img.Manifest.Digest, registry.DigestOf(img.Blobs[1]))
-				s.wantError(s.Deliver(t.Context(), rec, old), transfer.ErrNotFound)
+				s.wantError(s.Deliver(t.Context(), wanted, old), transfer.ErrNotFound)
 				s.wantTags(map[string]string{"v1": old})
 				if st := s.stored("v1"); st.Base != old || st.Intent != "" {
 					t.Errorf("the store has %+v, want the old image and no intent", st)
@@ -97,8 +97,8 @@ func TestDeliver_LargeBlobPassesThroughWindow(t *testing.T) {
 					b.err = err
 					return b, nil
 				}
-				rec, img := s.publish("v1")
-				s.wantError(s.Deliver(t.Context(), rec, ""), nil)
+				wanted, img := s.publish("v1")
+				s.wantError(s.Deliver(t.Context(), wanted, ""), nil)
 				s.wantTags(map[string]string{"v1": img.Manifest.Digest})
 				if got, _ := s.registry.Content("app", registry.DigestOf(img.Blobs[1])); !bytes.Equal(got, img.Blobs[1]) {
 					t.Errorf("the registry has %d bytes that are not the layer", len(got))
@@ -118,8 +118,8 @@ func TestChangedTagStays(t *testing.T) {
 			s.registry.SetTag("app", "v1", pushed)
 			return b, nil
 		}
-		rec, _ := s.publish("v1")
-		s.wantError(s.Deliver(t.Context(), rec, old), causes.ErrChanged)
+		wanted, _ := s.publish("v1")
+		s.wantError(s.Deliver(t.Context(), wanted, old), causes.ErrChanged)
 		s.wantError(s.Remove(t.Context(), deleted("v1"), old, time.Now()), causes.ErrChanged)
 		s.wantTags(map[string]string{"v1": pushed, "other": pushed})
 		if st := s.stored("v1"); st.Base != old || st.Intent != "" {
@@ -154,16 +154,16 @@ func newTagSet(s *site) *tagSet {
 	set := &tagSet{site: s, to: map[string]string{},
 		from: map[string]string{"moved": s.show("moved"), "last": s.show("last"), "removed": s.show("removed")}}
 	for _, tag := range []string{"moved", "added", "last"} {
-		rec, img := s.publish(tag)
-		set.records, set.to[tag] = append(set.records, rec), img.Manifest.Digest
+		wanted, img := s.publish(tag)
+		set.records, set.to[tag] = append(set.records, wanted), img.Manifest.Digest
 	}
 	set.records = append(set.records, deleted("removed"))
 	return set
 }
 
 func (s *tagSet) move() error {
-	return s.moveSet(s.t.Context(), "r1", s.records, func(rec *catalogv1.Record) (*move, error) {
-		return s.newMove(rec, s.from[rec.GetTag()], time.Now()), nil
+	return s.moveSet(s.t.Context(), "r1", s.records, func(wanted *catalogv1.Record) (*move, error) {
+		return s.newMove(wanted, s.from[wanted.GetTag()], time.Now()), nil
 	})
 }
 
@@ -171,8 +171,8 @@ func (s *tagSet) move() error {
 func (s *tagSet) want(digests map[string]string) {
 	s.t.Helper()
 	s.wantTags(digests)
-	for _, rec := range s.records {
-		if tag := rec.GetTag(); s.stored(tag).Base != digests[tag] {
+	for _, wanted := range s.records {
+		if tag := wanted.GetTag(); s.stored(tag).Base != digests[tag] {
 			s.t.Errorf("the store has %+v for %s, want %q", s.stored(tag), tag, digests[tag])
 		}
 	}

@@ -32,11 +32,11 @@ type delivery struct {
 	site        *Deliverer
 	ref         catalog.Ref
 	worker      catalog.Ref // the ref whose attempt this is a part of; zero: it must not wait for the link
-	rec         *catalogv1.Record
-	repo        string        // into which the content goes: that of the ref, or the place of the hold
+	wanted      *catalogv1.Record
+	repo        string        // into which the content goes: that of the ref, or the location of the hold
 	other       string        // the other one of these two, if it may have the content
 	again       bool          // the registry has the image already, so the delivery saves no transfer
-	ours        string        // the digest that the tag showed before
+	observed    string        // the digest that the tag showed before
 	holdOnly    bool          // put the target under a hold, and leave the tag as it is
 	recheckHold bool          // ask the registry whether the hold exists
 	inOrder     bool          // the tag waits for older ones
@@ -67,9 +67,9 @@ type delivery struct {
 	present    int64        // bytes of blobs that the repository had at the first plan; -1: there was no plan yet
 }
 
-func newDelivery(dr *Deliverer, ref catalog.Ref, rec *catalogv1.Record, ours string) *delivery {
+func newDelivery(dr *Deliverer, ref catalog.Ref, wanted *catalogv1.Record, observed string) *delivery {
 	return &delivery{
-		site: dr, ref: ref, worker: ref, rec: rec, repo: ref.Repository, ours: ours, present: -1,
+		site: dr, ref: ref, worker: ref, wanted: wanted, repo: ref.Repository, observed: observed, present: -1,
 		manifests: map[string]registry.Manifest{}, manifestSizes: map[string]int64{},
 		parsed: map[string]reconcile.Manifest{}, blobSizes: map[string]int64{}, rootOf: map[string]string{},
 		foreign: map[string]bool{}, wrongSize: map[string]bool{},
@@ -81,7 +81,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.site.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
 	if again := false; err != nil && d.repo != d.ref.Repository {
-		if again, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.rec.GetTarget().GetDigest(), err); again {
+		if again, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err); again {
 			err = d.attempt(ctx) // in the repository of the ref
 		}
 	}
@@ -90,11 +90,11 @@ func (d *delivery) carryOut(ctx context.Context) error {
 }
 
 func (d *delivery) attempt(ctx context.Context) (err error) {
-	d.site.Refs.Receive(d.ref, d.rec.GetTarget().GetDigest(), nil, 0)
+	d.site.Refs.Receive(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
 	if err := d.gather(ctx); err != nil {
 		return err
 	}
-	if err := d.choosePlace(ctx); err != nil {
+	if err := d.chooseLocation(ctx); err != nil {
 		return err
 	}
 	if err := d.forgetLostReferrers(ctx); err != nil {
@@ -102,7 +102,7 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 	}
 	defer d.site.Underway.add(d)()
 	// A purge waits for the deliveries that are under way, so this comes after that.
-	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.rec.GetTarget().GetDigest()) {
+	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
 		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
 	}
 	for range maxPlans {
@@ -123,7 +123,7 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 // request returns the request to a source for a digest under a root of the record.
 func (d *delivery) request(root, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.rec.GetRevision(), Root: root, Digest: digest,
+		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.wanted.GetRevision(), Root: root, Digest: digest,
 	}
 }
 
@@ -203,8 +203,8 @@ func (d *delivery) plan() (reconcile.Plan, error) {
 			return err == nil && ok
 		}
 	}
-	return reconcile.NewPlan(d.ref, d.rec, d.parsed, reconcile.Have{
-		Manifest: marked(store.Held), Referrer: marked(store.Listed),
+	return reconcile.NewPlan(d.ref, d.wanted, d.parsed, reconcile.Have{
+		Manifest: marked(store.HasManifest), Referrer: marked(store.Listed),
 		Blob: func(digest string) bool {
 			ok, err := d.site.Store.HasBlob(repo, digest)
 			return err == nil && ok || d.absentForeign[digest]
@@ -240,7 +240,7 @@ func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
 // The store remembers that it began: what later attempts find in the repository was fetched for this target,
 // so it is not counted.
 func (d *delivery) countPresent() error {
-	repo, digest := d.repo, d.rec.GetTarget().GetDigest()
+	repo, digest := d.repo, d.wanted.GetTarget().GetDigest()
 	if has, err := d.site.Store.MayHold(repo, digest); err != nil || has || d.again {
 		return err
 	}
@@ -298,7 +298,7 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanTag)
 		err := d.putTag(ctx)
 		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
-		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, d.rec.GetTarget().GetDigest()) == nil
+		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, d.wanted.GetTarget().GetDigest()) == nil
 		return err
 	}
 	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)

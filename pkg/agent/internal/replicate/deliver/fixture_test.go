@@ -159,9 +159,9 @@ func (s *site) publish(tag string) (*catalogv1.Record, registrytest.Image) {
 // show delivers a new image under a new tag, and returns its digest.
 func (s *site) show(tag string) string {
 	s.t.Helper()
-	rec, _ := s.publish(tag)
-	s.wantError(s.Deliver(s.t.Context(), rec, ""), nil)
-	return rec.GetTarget().GetDigest()
+	wanted, _ := s.publish(tag)
+	s.wantError(s.Deliver(s.t.Context(), wanted, ""), nil)
+	return wanted.GetTarget().GetDigest()
 }
 
 // deleted returns the record of a tag that was deleted just now.

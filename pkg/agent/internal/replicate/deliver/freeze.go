@@ -15,35 +15,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Freeze handles a tag that shows ours and that a freeze keeps from moving until a time.
+// Freeze handles a tag that shows the observed digest and that a freeze keeps from moving until a time.
 //
 // A person can have frozen groups follow a rollback. Then the tags that show its images go back to those from
 // before the rollout, all at once. Whatever was released since waits for the end of the freeze.
 func (dr *Deliverer) Freeze(
-	ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time,
+	ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time,
 ) error {
-	lead, err := dr.planReturn(ctx, raw)
+	lead, err := dr.planReturn(ctx, record)
 	switch {
 	case err != nil:
 		return err
 	case lead == nil:
-		return dr.keepFrozen(ctx, raw, ours, f, until)
+		return dr.keepFrozen(ctx, record, observed, f, until)
 	}
-	if err := dr.CheckTurn(ctx, lead.rec); err != nil {
+	if err := dr.CheckTurn(ctx, lead.wanted); err != nil {
 		return err
 	}
 	together := func(other *catalogv1.Record, err error) error {
-		if err == nil || other == raw {
+		if err == nil || other == record {
 			return err
 		}
 		return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(other), err)
 	}
-	rollout, with := dr.returningWith(lead.ref, lead.ours)
-	records := append([]*catalogv1.Record{raw}, with...)
+	rollout, with := dr.returningWith(lead.ref, lead.observed)
+	records := append([]*catalogv1.Record{record}, with...)
 	for _, other := range records {
 		m, err := dr.planReturn(ctx, other)
 		if m != nil {
-			err = dr.holdAhead(ctx, lead.ref, other, m.rec)
+			err = dr.holdAhead(ctx, lead.ref, other, m.wanted)
 		}
 		if err != nil {
 			return together(other, err)
@@ -61,40 +61,40 @@ func (dr *Deliverer) Freeze(
 
 // keepFrozen leaves a tag as it is, and fetches the content that it should show after the freeze.
 func (dr *Deliverer) keepFrozen(
-	ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time,
+	ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time,
 ) error {
-	ref := catalog.RefOf(raw)
-	if err := dr.holdAhead(ctx, ref, raw, dr.Desired.Project(raw)); err != nil {
+	ref := catalog.RefOf(record)
+	if err := dr.holdAhead(ctx, ref, record, dr.Desired.Project(record)); err != nil {
 		return err
 	}
 	if !slices.Contains(dr.Desired.Catalog().Freezes(time.Now()), f) {
 		return causes.ErrChanged // it has ended or changed while the content came
 	}
-	return &refs.Wait{For: queue.Thaw, After: max(time.Until(until), time.Second), Revision: raw.GetRevision(), Shows: ours,
+	return &refs.Wait{For: queue.Thaw, After: max(time.Until(until), time.Second), Revision: record.GetRevision(), Shows: observed,
 		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)}
 }
 
-// holdAhead makes this registry hold the content of rec, which the tag of raw will show, unless it does already.
-func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, raw, rec *catalogv1.Record) error {
-	if rec.GetDeleted() {
+// holdAhead makes this registry hold the content of wanted, which the tag of record will show, unless it does already.
+func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, wanted *catalogv1.Record) error {
+	if wanted.GetDeleted() {
 		return nil
 	}
-	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
-	if held, err := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest); held || err != nil {
+	repo, digest := wanted.GetRepository(), wanted.GetTarget().GetDigest()
+	if held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
-	return dr.fetchTarget(ctx, worker, raw, catalog.Target{Descriptor: rec.GetTarget(), Referrers: rec.GetReferrers()})
+	return dr.fetchTarget(ctx, worker, record, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
 }
 
 // planReturn returns the move of a frozen tag that goes back, or nil if it stays. The tag never shows an image
 // that its record does not know, since only those can be requested from other sites. It never replaces what
 // somebody pushed here.
-func (dr *Deliverer) planReturn(ctx context.Context, raw *catalogv1.Record) (*move, error) {
-	ref, seenAt := catalog.RefOf(raw), time.Now()
+func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
+	ref, seenAt := catalog.RefOf(record), time.Now()
 	if dr.Desired.Shadows(ref.Repository) || !dr.Desired.Keeps(ref) {
 		return nil, nil
 	}
-	ours, err := dr.Registry.Observe(ctx, ref)
+	observed, err := dr.Registry.Observe(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
@@ -102,39 +102,39 @@ func (dr *Deliverer) planReturn(ctx context.Context, raw *catalogv1.Record) (*mo
 	if err != nil {
 		return nil, err
 	}
-	before, back := dr.Desired.PastFreezes(raw, ours)
-	rec := dr.Desired.Project(raw)
-	known := before == "" || rec.GetTarget().GetDigest() == before || slices.Contains(rec.GetHistory(), before)
-	if !back || !known || !st.IsOwn(ours) {
+	before, back := dr.Desired.PastFreezes(record, observed)
+	wanted := dr.Desired.Project(record)
+	known := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
+	if !back || !known || !st.IsOwn(observed) {
 		return nil, nil
 	}
-	if err := dr.Node.CheckRecord(raw); err != nil {
+	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, err
 	}
 	m := dr.newMove(&catalogv1.Record{
-		Repository: ref.Repository, Tag: ref.Tag, Revision: raw.GetRevision(),
-		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, ours)}, Deleted: before == "",
-		PublishedAt: raw.GetPublishedAt(), MaxFreeze: raw.GetMaxFreeze(),
-	}, ours, seenAt)
+		Repository: ref.Repository, Tag: ref.Tag, Revision: record.GetRevision(),
+		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, observed)}, Deleted: before == "",
+		PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
+	}, observed, seenAt)
 	m.returns = true
 	return m, nil
 }
 
-// returningWith returns the other records that a rollback names together with a tag that shows ours.
-func (dr *Deliverer) returningWith(ref catalog.Ref, ours string) (rollout string, with []*catalogv1.Record) {
+// returningWith returns the other records that a rollback names together with a tag that shows the observed digest.
+func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, with []*catalogv1.Record) {
 	snap, seen := dr.Desired.Catalog(), map[catalog.Ref]bool{ref: true}
 	for _, f := range snap.Freezes(time.Now()) {
 		for _, x := range f.GetExceptions() {
 			if !slices.ContainsFunc(x.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
-				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == ours
+				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == observed
 			}) {
 				continue
 			}
 			rollout = x.GetRollout()
 			for _, r := range x.GetReturns() {
 				other := catalog.Ref{Repository: r.GetRepository(), Tag: r.GetTag()}
-				if rec, ok := snap.Get(other); ok && !seen[other] {
-					seen[other], with = true, append(with, rec)
+				if candidate, ok := snap.Get(other); ok && !seen[other] {
+					seen[other], with = true, append(with, candidate)
 				}
 			}
 		}

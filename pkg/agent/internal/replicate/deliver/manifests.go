@@ -32,7 +32,7 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
-	all := desired.Roots(d.rec)
+	all := desired.Roots(d.wanted)
 	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
 	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
 		found[i], err = d.gatherRoot(ctx, all[i])

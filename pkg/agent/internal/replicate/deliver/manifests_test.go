@@ -44,10 +44,10 @@ func TestGather_KeepsFewBytes(t *testing.T) {
 	}
 	index := put(map[string]any{"manifests": children})
 
-	rec := &catalogv1.Record{Repository: "app", Tag: "1", Target: &catalogv1.Descriptor{
+	wanted := &catalogv1.Record{Repository: "app", Tag: "1", Target: &catalogv1.Descriptor{
 		MediaType: registry.MediaTypeOCIIndex, Digest: index["digest"].(string), Size: int64(index["size"].(int)),
 	}}
-	d := newDelivery(dr, catalog.RefOf(rec), rec, "")
+	d := newDelivery(dr, catalog.RefOf(wanted), wanted, "")
 	if err := d.gather(t.Context()); err != nil {
 		t.Fatal(err)
 	}

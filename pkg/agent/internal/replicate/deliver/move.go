@@ -18,21 +18,21 @@ import (
 // move is one tag that is put or removed. Every change of a tag to a record is a move: alone or in a set,
 // forward or back.
 type move struct {
-	ref    catalog.Ref
-	rec    *catalogv1.Record // what the tag shows afterwards
-	ours   string            // the digest that it showed before
-	seenAt time.Time         // when it did
-	d      *delivery         // nil: the tag is removed
-	// returns means that rec is not the catalog's record, but what a frozen tag goes back to.
+	ref      catalog.Ref
+	wanted   *catalogv1.Record // what the tag shows afterwards
+	observed string            // the digest that it showed before
+	seenAt   time.Time         // when it did
+	d        *delivery         // nil: the tag is removed
+	// returns means that wanted is not the catalog's record, but what a frozen tag goes back to.
 	returns bool
 	back    bool  // it undoes a release: see classify
 	phase   phase // see classify
 }
 
-func (dr *Deliverer) newMove(rec *catalogv1.Record, ours string, seenAt time.Time) *move {
-	m := &move{ref: catalog.RefOf(rec), rec: rec, ours: ours, seenAt: seenAt}
-	if !rec.GetDeleted() {
-		m.d = newDelivery(dr, m.ref, rec, ours)
+func (dr *Deliverer) newMove(wanted *catalogv1.Record, observed string, seenAt time.Time) *move {
+	m := &move{ref: catalog.RefOf(wanted), wanted: wanted, observed: observed, seenAt: seenAt}
+	if !wanted.GetDeleted() {
+		m.d = newDelivery(dr, m.ref, wanted, observed)
 	}
 	return m
 }
@@ -62,13 +62,13 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 	if err := start(ctx); err != nil {
 		return err
 	}
-	return dr.traceRemoval(ctx, m.ref, m.rec, m.ours, func(ctx context.Context) error { return dr.removeTag(ctx, m) })
+	return dr.traceRemoval(ctx, m.ref, m.wanted, m.observed, func(ctx context.Context) error { return dr.removeTag(ctx, m) })
 }
 
 // finish stores and reports that a tag has moved. rollout is empty if no rollout moved it.
 func (dr *Deliverer) finish(m *move, rollout string) error {
-	digest := catalog.TagDigest(m.rec)
-	text := fmt.Sprintf("%s, revision %d", digest, m.rec.GetRevision())
+	digest := catalog.TagDigest(m.wanted)
+	text := fmt.Sprintf("%s, revision %d", digest, m.wanted.GetRevision())
 	switch {
 	case m.d == nil && rollout == "":
 		text = "deleted at headquarters"
@@ -76,7 +76,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 		text = "taken back by rollout " + rollout
 	case m.returns:
 		text = fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
-		m.rec.Target.MediaType = m.d.manifests[digest].MediaType
+		m.wanted.Target.MediaType = m.d.manifests[digest].MediaType
 	case rollout != "":
 		text += ", by rollout " + rollout
 	}
@@ -93,17 +93,17 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 		return err
 	}
 	if !m.returns {
-		return dr.Refs.Delivered(m.rec, m.seenAt)
+		return dr.Refs.Delivered(m.wanted, m.seenAt)
 	}
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
-	return dr.Refs.Returned(m.rec, m.seenAt)
+	return dr.Refs.Returned(m.wanted, m.seenAt)
 }
 
 // checkTag reports whether a tag shows want already. Otherwise it returns causes.ErrChanged unless the tag still
-// shows ours. Another worker may have been faster, and then the set of this tag must not be put back.
-func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, ours, want string) (done bool, err error) {
+// shows the observed digest. Another worker may have been faster, and then the set of this tag must not be put back.
+func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
 	now, err := dr.Registry.Observe(ctx, ref)
-	if err == nil && now != ours && now != want {
+	if err == nil && now != observed && now != want {
 		err = fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, now)
 	}
 	return err == nil && now == want, err
@@ -111,15 +111,15 @@ func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, ours, want s
 
 // putTag moves the tag, unless it changed since this delivery began.
 func (d *delivery) putTag(ctx context.Context) error {
-	dr, digest := d.site, d.rec.GetTarget().GetDigest()
-	if d.inOrder && d.ours != digest {
-		done, err := dr.Dates.BeforePut(ctx, d.rec)
+	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
+	if d.inOrder && d.observed != digest {
+		done, err := dr.Dates.BeforePut(ctx, d.wanted)
 		if err != nil {
 			return err
 		}
 		defer done()
 	}
-	if done, err := dr.checkTag(ctx, d.ref, d.ours, digest); done || err != nil {
+	if done, err := dr.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
 		return err
 	}
 	m, err := d.manifest(ctx, digest)
@@ -130,11 +130,11 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	before, back := dr.Desired.PastFreezes(d.rec, d.ours)
-	if f, _ := dr.Desired.Frozen(d.rec); f != nil && !(back && before == digest) && st.Base != digest {
+	before, back := dr.Desired.PastFreezes(d.wanted, d.observed)
+	if f, _ := dr.Desired.Frozen(d.wanted); f != nil && !(back && before == digest) && st.Base != digest {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
-	if err := dr.Refs.Intend(d.rec, d.ours); err != nil {
+	if err := dr.Refs.Intend(d.wanted, d.observed); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -143,18 +143,18 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	dr.Registry.TagTime.Add(time.Since(began))
-	return dr.Store.MarkManifests(d.ref.Repository, store.Held, digest)
+	return dr.Store.MarkManifests(d.ref.Repository, store.HasManifest, digest)
 }
 
 // removeTag deletes the tag of a move, unless it changed since the move was planned.
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
-	if time.Now().Before(dr.Desired.UndoUntil(m.rec)) && !dr.Desired.Catalog().Purged(m.ref.Repository, m.ours) {
+	if time.Now().Before(dr.Desired.UndoUntil(m.wanted)) && !dr.Desired.Catalog().Purged(m.ref.Repository, m.observed) {
 		if err := dr.holdForUndo(ctx, m); err != nil {
 			return err
 		}
 	}
-	if done, err := dr.checkTag(ctx, m.ref, m.ours, ""); done || err != nil {
+	if done, err := dr.checkTag(ctx, m.ref, m.observed, ""); done || err != nil {
 		return err
 	}
 	return dr.deleteTag(ctx, m.ref)
@@ -170,14 +170,14 @@ func (dr *Deliverer) deleteTag(ctx context.Context, ref catalog.Ref) error {
 
 // putBack undoes a move that was applied and not finished.
 func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
-	if m.ours == "" {
+	if m.observed == "" {
 		return dr.deleteTag(ctx, m.ref)
 	}
-	old, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.ours)
+	old, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.observed)
 	if err != nil {
 		return err
 	}
-	if err := dr.Refs.IntendBack(m.ref, m.ours); err != nil {
+	if err := dr.Refs.IntendBack(m.ref, m.observed); err != nil {
 		return err
 	}
 	return dr.Registry.PutManifest(ctx, m.ref.Repository, m.ref.Tag, old)

@@ -13,14 +13,14 @@ const rollbackArrival = 10 * time.Minute
 // checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that a rollout moves never waits, and neither
 // does one that only gets referrers.
 func (d *delivery) checkOrder() error {
-	dr, digest := d.site, d.rec.GetTarget().GetDigest()
-	if !d.inOrder || d.ours == digest {
+	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
+	if !d.inOrder || d.observed == digest {
 		return nil
 	}
 	st, err := dr.Refs.Stored(d.ref)
-	raw, _ := dr.Desired.Record(d.ref)
-	rollout, _ := desired.RolloutOf(raw, dr.Config.Group, d.ours)
-	justChanged := desired.ChangedBy(raw) != "" && time.Since(raw.GetPublishedAt().AsTime()) < rollbackArrival
+	record, _ := dr.Desired.Record(d.ref)
+	rollout, _ := desired.RolloutOf(record, dr.Config.Group, d.observed)
+	justChanged := desired.ChangedBy(record) != "" && time.Since(record.GetPublishedAt().AsTime()) < rollbackArrival
 	again := st.Base == digest
 	if err != nil || !again && (rollout != "" || justChanged) {
 		return err

@@ -41,9 +41,9 @@ const (
 // classify sets the direction and the phase of a move. After an error, it counts as that of an image.
 func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	m.phase, m.back = images, dr.goesBack(m)
-	digest := cmp.Or(catalog.TagDigest(m.rec), m.ours)
+	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
-		Repository: m.ref.Repository, Tag: m.ref.Tag, Revision: m.rec.GetRevision(), Root: digest, Digest: digest,
+		Repository: m.ref.Repository, Tag: m.ref.Tag, Revision: m.wanted.GetRevision(), Root: digest, Digest: digest,
 	})
 	if err != nil && m.d != nil { // a tag can be removed without its manifest
 		return fmt.Errorf("gathering manifests: %w", err)
@@ -65,20 +65,20 @@ func (dr *Deliverer) goesBack(m *move) bool {
 	if m.d == nil || m.returns {
 		return true
 	}
-	raw, _ := dr.Desired.Record(m.ref)
-	if id := desired.ChangedBy(raw); id != "" && id == desired.ReleaseFor(raw, dr.Config.Group).GetRollout() {
+	record, _ := dr.Desired.Record(m.ref)
+	if id := desired.ChangedBy(record); id != "" && id == desired.ReleaseFor(record, dr.Config.Group).GetRollout() {
 		return false // an old digest may be promoted again
 	}
 	st, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
-	return desired.WithdrawnBy(raw, dr.Config.Group, m.ours) != "" || st.ShowedEarlier(catalog.TagDigest(m.rec))
+	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || st.ShowedEarlier(catalog.TagDigest(m.wanted))
 }
 
 // awaitedPhase returns why the moves of one phase must wait for a ref outside their set, or "".
 // A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
 func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) string {
 	seen := map[catalog.Ref]bool{}
-	for _, raw := range set {
-		seen[catalog.RefOf(raw)] = true
+	for _, record := range set {
+		seen[catalog.RefOf(record)] = true
 	}
 	for _, m := range moves {
 		if reason := dr.whyNotYet(ctx, m, seen); reason != "" {
@@ -91,7 +91,7 @@ func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*cat
 // postpone lets some moves wait for an earlier phase. It returns the wait of the worker's own ref, if that is among them.
 func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason string) (err error) {
 	for _, m := range moves {
-		w := waitForSet(m.rec, reason)
+		w := waitForSet(m.wanted, reason)
 		if w.After = phasePoll; m.ref == own {
 			err = w
 			continue
@@ -108,15 +108,15 @@ func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Re
 		return ""
 	}
 	snap := dr.Desired.Catalog()
-	raw, _ := snap.Get(m.ref)
-	related, last := sameStep(snap, raw)
+	record, _ := snap.Get(m.ref)
+	related, last := sameStep(snap, record)
 	split := last > 0 && last == snap.Position().GetRevision() && last < dr.Node.Roster().Head
 	if split || !m.back && !desired.IsComplete(snap) {
 		return "its tag moves after the other records of its rollout have arrived"
 	}
 	own := len(related)
-	for _, r := range raw.GetReleases() {
-		if r.GetRollout() != "" && (!m.back || r.GetTarget().GetDigest() == m.ours) {
+	for _, r := range record.GetReleases() {
+		if r.GetRollout() != "" && (!m.back || r.GetTarget().GetDigest() == m.observed) {
 			related = slices.AppendSeq(related, snap.InRollout(r.GetRollout()))
 		}
 	}
@@ -135,16 +135,16 @@ func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Re
 	return ""
 }
 
-// sameStep returns the records that a rollout has changed at the same time as raw, and their last revision. They belong
+// sameStep returns the records that a rollout has changed at the same time as record, and their last revision. They belong
 // together even if the rollout's releases were removed from them.
-func sameStep(snap *catalog.Snapshot, raw *catalogv1.Record) (step []*catalogv1.Record, last uint64) {
-	if desired.ChangedBy(raw) == "" {
+func sameStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalogv1.Record, last uint64) {
+	if desired.ChangedBy(record) == "" {
 		return nil, 0
 	}
-	for rec := range snap.Since(max(raw.GetRevision(), maxStep) - maxStep) {
-		if rec.GetPublishedBy() == raw.GetPublishedBy() && proto.Equal(rec.GetPublishedAt(), raw.GetPublishedAt()) {
-			step, last = append(step, rec), rec.GetRevision()
-		} else if rec.GetRevision() > raw.GetRevision() {
+	for candidate := range snap.Since(max(record.GetRevision(), maxStep) - maxStep) {
+		if candidate.GetPublishedBy() == record.GetPublishedBy() && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {
+			step, last = append(step, candidate), candidate.GetRevision()
+		} else if candidate.GetRevision() > record.GetRevision() {
 			break
 		}
 	}
@@ -152,17 +152,17 @@ func sameStep(snap *catalog.Snapshot, raw *catalogv1.Record) (step []*catalogv1.
 }
 
 // movesBefore reports whether the tag of a record has yet to move in a phase before p.
-func (dr *Deliverer) movesBefore(ctx context.Context, raw *catalogv1.Record, p phase) bool {
-	ref, rec := catalog.RefOf(raw), dr.Desired.Project(raw)
+func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, p phase) bool {
+	ref, wanted := catalog.RefOf(record), dr.Desired.Project(record)
 	st, err := dr.Refs.Stored(ref)
-	if err == nil && st.Base == catalog.TagDigest(rec) ||
-		catalog.Optional(rec) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
+	if err == nil && st.Base == catalog.TagDigest(wanted) ||
+		catalog.Optional(wanted) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
 		return false
 	}
-	m := dr.newMove(rec, st.Base, st.At)
+	m := dr.newMove(wanted, st.Base, st.At)
 	if _ = dr.classify(ctx, m); m.phase >= p { // its own worker reports errors
 		return false
 	}
-	m, err = dr.planMove(ctx, raw)
+	m, err = dr.planMove(ctx, record)
 	return m != nil || err != nil
 }

@@ -53,7 +53,7 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	if err != nil {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.repo, store.Held, digest); err != nil {
+	if err := d.site.Store.MarkManifests(d.repo, store.HasManifest, digest); err != nil {
 		return err
 	}
 	if listed {
@@ -105,12 +105,12 @@ func (d *delivery) listSome(ctx context.Context, subject string, digests []strin
 // leaveOutReferrer removes a referrer from the record that an earlier version published although it is
 // invalid. It reports whether the error is about one.
 func (d *delivery) leaveOutReferrer(root string, err error) bool {
-	i := slices.IndexFunc(d.rec.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
-	if i < 0 || root == d.rec.GetTarget().GetDigest() || !source.InvalidContent(err) {
+	i := slices.IndexFunc(d.wanted.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
+	if i < 0 || root == d.wanted.GetTarget().GetDigest() || !source.InvalidContent(err) {
 		return false
 	}
-	d.rec = proto.CloneOf(d.rec)
-	d.rec.Referrers = slices.Delete(d.rec.Referrers, i, i+1)
+	d.wanted = proto.CloneOf(d.wanted)
+	d.wanted.Referrers = slices.Delete(d.wanted.Referrers, i, i+1)
 	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", root, "error", err)
 	d.site.Events.Warning("ReferrerLeftOut", d.ref.String(),
 		fmt.Sprintf("referrer %s: %s", root, causes.Short(wording.Error(err))))

@@ -13,17 +13,17 @@ import (
 // needsProof reports whether the registry must serve the image of a move before its tag changes. That holds for all
 // that a rollout changes, forward or back, also at a site that learns of it after its end.
 func (dr *Deliverer) needsProof(m *move) bool {
-	if !dr.Registry.RulesCount(m.ref) || m.ours == m.rec.GetTarget().GetDigest() {
+	if !dr.Registry.RulesCount(m.ref) || m.observed == m.wanted.GetTarget().GetDigest() {
 		return false
 	}
-	raw, _ := dr.Desired.Record(m.ref)
-	return m.returns || len(raw.GetReleases()) > 0 || desired.ChangedBy(raw) != ""
+	record, _ := dr.Desired.Record(m.ref)
+	return m.returns || len(record.GetReleases()) > 0 || desired.ChangedBy(record) != ""
 }
 
 // proveServed puts the image into its repository without a tag, and returns an error unless a client can pull it from
 // there. Only that repository can tell, since rules, signatures and allowed vulnerabilities belong to its project.
 func (d *delivery) proveServed(ctx context.Context) error {
-	reg, digest := d.site.Registry, d.rec.GetTarget().GetDigest()
+	reg, digest := d.site.Registry, d.wanted.GetTarget().GetDigest()
 	if err := d.putByDigest(ctx, digest); err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 			return err
 		}
 	}
-	return d.site.Store.MarkManifests(d.repo, store.Held, digest)
+	return d.site.Store.MarkManifests(d.repo, store.HasManifest, digest)
 }
 
 // noteServed stores whether the registry was seen to serve a tag that has moved. If not, the ref stays pending.
@@ -62,5 +62,5 @@ func (dr *Deliverer) noteServed(m *move) error {
 	if m.d == nil || m.d.served || m.returns { // a tag that returns stays pending in any case
 		return dr.Refs.ClearUnserved(m.ref)
 	}
-	return dr.Refs.SetUnserved(m.ref, m.rec.GetRevision(), catalog.TagDigest(m.rec), nil)
+	return dr.Refs.SetUnserved(m.ref, m.wanted.GetRevision(), catalog.TagDigest(m.wanted), nil)
 }

@@ -14,103 +14,103 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// MoveWithRollout moves a tag that shows ours together with the other tags of the rollout that moves it, or lets
+// MoveWithRollout moves a tag that shows the observed digest together with the other tags of the rollout that moves it, or lets
 // it wait for them. It returns false if the tag moves alone, and can move now. Content that arrives puts waiting refs
 // into the queue.
-func (dr *Deliverer) MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error) {
-	rollout, back := desired.RolloutOf(raw, dr.Config.Group, ours)
-	if !back && !dr.Desired.Project(raw).GetDeleted() {
-		if err := dr.awaitTakenOver(raw, rollout); err != nil {
+func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
+	rollout, back := desired.RolloutOf(record, dr.Config.Group, observed)
+	if !back && !dr.Desired.Project(record).GetDeleted() {
+		if err := dr.awaitTakenOver(record, rollout); err != nil {
 			return true, err
 		}
 	}
-	with := dr.movingWith(raw, rollout, back)
+	with := dr.movingWith(record, rollout, back)
 	if len(with) == 0 {
-		if len(raw.GetReleases()) == 0 && desired.ChangedBy(raw) == "" {
+		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 			return false, nil
 		}
-		m := dr.newMove(dr.Desired.Project(raw), ours, time.Now())
+		m := dr.newMove(dr.Desired.Project(record), observed, time.Now())
 		if err := dr.classify(ctx, m); err != nil {
 			return false, err
 		}
-		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{raw}); reason != "" {
+		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{record}); reason != "" {
 			return true, dr.postpone(m.ref, []*move{m}, reason)
 		}
 		return false, nil
 	}
-	ref := catalog.RefOf(raw)
-	if !dr.canMove(raw) {
-		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(raw)) {
+	ref := catalog.RefOf(record)
+	if !dr.canMove(record) {
+		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)) {
 			return true, err
 		}
 	}
 	for _, o := range with {
 		if !dr.canMove(o) {
-			return true, waitForSet(raw, "its content is here; its tag moves together with "+
+			return true, waitForSet(record, "its content is here; its tag moves together with "+
 				catalog.RefOf(o).String()+", whose content is not here yet")
 		}
 	}
 	for _, o := range with {
 		if f, until := dr.Desired.Frozen(o); f != nil {
-			return true, dr.keepFrozen(ctx, raw, ours, f, until)
+			return true, dr.keepFrozen(ctx, record, observed, f, until)
 		}
 	}
-	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{raw}, with...),
-		func(raw *catalogv1.Record) (*move, error) { return dr.planMove(ctx, raw) })
+	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{record}, with...),
+		func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) })
 }
 
 // canMove reports whether the image that a tag should show is here. The record's other images may still be missing,
 // such as a staged push that came after the rollout.
-func (dr *Deliverer) canMove(raw *catalogv1.Record) bool {
-	repo, digest := raw.GetRepository(), catalog.TagDigest(dr.Desired.Project(raw))
-	return digest == "" || dr.Refs.HasAhead(raw) || dr.holdsAll(repo, digest)
+func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
+	repo, digest := record.GetRepository(), catalog.TagDigest(dr.Desired.Project(record))
+	return digest == "" || dr.Refs.HasAhead(record) || dr.holdsAll(repo, digest)
 }
 
 // planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this
 // registry: that one is reconciled alone.
-func (dr *Deliverer) planMove(ctx context.Context, raw *catalogv1.Record) (*move, error) {
-	ref, rec, seenAt := catalog.RefOf(raw), dr.Desired.Project(raw), time.Now()
-	if now, _ := dr.Desired.Record(ref); now.GetRevision() != raw.GetRevision() {
+func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
+	ref, wanted, seenAt := catalog.RefOf(record), dr.Desired.Project(record), time.Now()
+	if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
 		return nil, causes.ErrChanged
 	}
-	if err := dr.Node.CheckRecord(raw); err != nil {
+	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, fmt.Errorf("%s moves together with other refs: %w", ref, err)
 	}
 	st, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
-	ours, err := dr.Registry.Observe(ctx, ref)
+	observed, err := dr.Registry.Observe(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
-	action := reconcile.Merge(dr.MergeInput(ref, rec, st, ours)).Action
-	if action == reconcile.Remove || action == reconcile.Deliver && ours != catalog.TagDigest(rec) {
-		return dr.newMove(rec, ours, seenAt), nil
+	action := reconcile.Merge(dr.MergeInput(ref, wanted, st, observed)).Action
+	if action == reconcile.Remove || action == reconcile.Deliver && observed != catalog.TagDigest(wanted) {
+		return dr.newMove(wanted, observed, seenAt), nil
 	}
 	return nil, nil
 }
 
 // movingWith returns the other records that a rollout moves at this group: those that it released, or with
 // back those that it withdrew.
-func (dr *Deliverer) movingWith(raw *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
+func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
 	if rollout == "" {
 		return nil
 	}
 	var out []*catalogv1.Record
 	snap := dr.Desired.Catalog()
-	for rec := range snap.InRollout(rollout) {
-		ref := catalog.RefOf(rec)
-		if catalog.Optional(rec) || ref == catalog.RefOf(raw) || !dr.Desired.KeepsIn(snap, ref) {
+	for candidate := range snap.InRollout(rollout) {
+		ref := catalog.RefOf(candidate)
+		if catalog.Optional(candidate) || ref == catalog.RefOf(record) || !dr.Desired.KeepsIn(snap, ref) {
 			continue
 		}
-		released := desired.ReleaseFor(rec, dr.Config.Group)
+		released := desired.ReleaseFor(candidate, dr.Config.Group)
 		moves := released.GetRollout() == rollout && released.GetTarget() != nil
 		if back {
-			moves = desired.IsWithdrawn(rec, rollout, dr.Config.Group)
+			moves = desired.IsWithdrawn(candidate, rollout, dr.Config.Group)
 		}
 		if moves {
-			out = append(out, rec)
+			out = append(out, candidate)
 		}
 	}
 	return out
@@ -121,20 +121,20 @@ const maxAwaited = 5
 
 // awaitTakenOver returns a *refs.Wait if a tag has to wait for a ref of its rollout that a later one has taken over, and whose
 // content is not here yet. Else a site that missed both would show, until then, a set that nobody has released.
-func (dr *Deliverer) awaitTakenOver(raw *catalogv1.Record, rollout string) error {
+func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) error {
 	if rollout == "" {
 		return nil
 	}
 	snap := dr.Desired.Catalog()
-	for rec := range snap.InRollout(rollout) {
-		other := catalog.RefOf(rec)
-		if !desired.TakenOver(rec, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(rec) {
+	for candidate := range snap.InRollout(rollout) {
+		other := catalog.RefOf(candidate)
+		if !desired.TakenOver(candidate, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(candidate) {
 			continue
 		}
-		if f, _ := dr.Desired.Frozen(rec); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
+		if f, _ := dr.Desired.Frozen(candidate); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
 			continue
 		}
-		return waitForSet(raw, "its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
+		return waitForSet(record, "its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
 	}
 	return nil
 }

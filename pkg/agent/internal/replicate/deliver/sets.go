@@ -64,8 +64,8 @@ func (dr *Deliverer) moveInTurn(
 		return nil, err
 	}
 	defer dr.sets.turn.Unlock()
-	for _, raw := range records {
-		m, err := plan(raw)
+	for _, record := range records {
+		m, err := plan(record)
 		if err != nil {
 			return nil, err
 		}
@@ -82,19 +82,19 @@ func (dr *Deliverer) moveInTurn(
 
 // FinishMove stores that a record is delivered, if the agent has put its tag and then ended or got no answer. It takes
 // the turn, since a set that is still moving may put the tag back.
-func (dr *Deliverer) FinishMove(ctx context.Context, rec *catalogv1.Record) error {
+func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) error {
 	if err := dr.sets.turn.Lock(ctx); err != nil {
 		return err
 	}
 	defer dr.sets.turn.Unlock()
-	ref, since := catalog.RefOf(rec), time.Now()
+	ref, since := catalog.RefOf(wanted), time.Now()
 	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
 		return err
 	}
-	if shown, err := dr.Registry.Observe(ctx, ref); err != nil || shown != catalog.TagDigest(rec) {
+	if shown, err := dr.Registry.Observe(ctx, ref); err != nil || shown != catalog.TagDigest(wanted) {
 		return cmp.Or(err, causes.ErrChanged)
 	}
-	return dr.Refs.Delivered(rec, since)
+	return dr.Refs.Delivered(wanted, since)
 }
 
 // applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
@@ -134,7 +134,7 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 // prepare does all of a move but the change of its tag, as a part of the attempt for a ref.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) error {
 	prepared := &refs.Wait{For: queue.Set}
-	err := dr.apply(ctx, dr.newMove(m.rec, m.ours, m.seenAt).forWorker(worker), func(context.Context) error { return prepared })
+	err := dr.apply(ctx, dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker), func(context.Context) error { return prepared })
 	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) { // the move itself finds the change again
 		return nil
 	}
@@ -142,8 +142,8 @@ func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) e
 }
 
 // waitForSet returns the wait of a record's tag for the others that move with it.
-func waitForSet(rec *catalogv1.Record, reason string) *refs.Wait {
-	return &refs.Wait{For: queue.Set, Revision: rec.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
+func waitForSet(wanted *catalogv1.Record, reason string) *refs.Wait {
+	return &refs.Wait{For: queue.Set, Revision: wanted.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
 }
 
 // errorFor returns the error of a move as that of a ref of its set.
@@ -161,12 +161,12 @@ func (dr *Deliverer) applyAll(
 	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
 ) (moved []*move, unsupported, err error) {
 	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.failed[rollout] })
-	line := newStartLine(len(set), first)
+	together := newBarrier(len(set), first)
 	errs := make([]error, len(set))
 	var moving sync.WaitGroup
 	for i, m := range set {
 		moving.Go(func() {
-			errs[i] = line.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
+			errs[i] = together.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
 		})
 	}
 	moving.Wait()
@@ -206,10 +206,10 @@ func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
 	for _, m := range slices.Backward(set) {
 		if err := dr.putBack(ctx, m); err != nil {
 			dr.Logger.Warn("putting back a tag failed; another ref of its rollout could not move",
-				"ref", m.ref.String(), "digest", m.ours, "error", err)
+				"ref", m.ref.String(), "digest", m.observed, "error", err)
 			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
 			continue
 		}
-		dr.Refs.Await(m.ref, waitForSet(m.rec, "put back: another ref that moves together with it failed"))
+		dr.Refs.Await(m.ref, waitForSet(m.wanted, "put back: another ref that moves together with it failed"))
 	}
 }

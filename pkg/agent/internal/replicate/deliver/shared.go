@@ -12,16 +12,16 @@ import (
 )
 
 // CheckTurn returns a *refs.Wait if another member should deliver a record to the shared storage.
-func (dr *Deliverer) CheckTurn(ctx context.Context, rec *catalogv1.Record) error {
+func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) error {
 	if dr.Config.Registry.Shared == "" {
 		return nil
 	}
-	set, ref := dr.Node.Roster().Sharing, catalog.RefOf(rec)
+	set, ref := dr.Node.Roster().Sharing, catalog.RefOf(wanted)
 	if len(set) == 0 || set[0].Site == dr.Config.Site {
 		return nil
 	}
 	first := set[0].Site
-	if dr.Refs.LeavesTo(ref, rec.GetRevision(), first, func() string { return dr.AskProgress(ctx, ref, first) }) {
+	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), first, func() string { return dr.AskProgress(ctx, ref, first) }) {
 		cause := causes.SharedStorage(first)
 		return &refs.Wait{For: queue.Member, Reason: cause.GetSummary(), Cause: cause}
 	}

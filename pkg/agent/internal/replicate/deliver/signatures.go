@@ -31,26 +31,26 @@ func (dr *Deliverer) signaturesOf(repo string, t catalog.Target) []*catalogv1.Re
 
 // queueSignatures has the signatures of a held image held, too. One that can't be held does not delay the image.
 func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
-	for _, raw := range dr.signaturesOf(repo, t) {
-		if digest := catalog.TagDigest(raw); digest != "" && !dr.holdsAll(repo, digest) {
-			dr.Queue.Add(queue.KeyOf(catalog.RefOf(raw)))
+	for _, record := range dr.signaturesOf(repo, t) {
+		if digest := catalog.TagDigest(record); digest != "" && !dr.holdsAll(repo, digest) {
+			dr.Queue.Add(queue.KeyOf(catalog.RefOf(record)))
 		}
 	}
 }
 
 // holdsAll reports whether an image is held with everything under it, as far as the store knows.
 func (dr *Deliverer) holdsAll(repo, digest string) bool {
-	held, _ := dr.Registry.HoldsAll(dr.Registry.PlaceOf(repo, digest), repo, digest)
+	held, _ := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
 	return held
 }
 
 // SignsHeld reports whether a record is a signature of an image that this site holds, and still needs to.
-func (dr *Deliverer) SignsHeld(raw *catalogv1.Record) (bool, error) {
-	repo := raw.GetRepository()
-	if catalog.SignedDigest(raw.GetTag()) == "" || catalog.TagDigest(raw) == "" || !dr.Registry.HasHolds(repo) {
+func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
+	repo := record.GetRepository()
+	if catalog.SignedDigest(record.GetTag()) == "" || catalog.TagDigest(record) == "" || !dr.Registry.HasHolds(repo) {
 		return false, nil
 	}
-	images, err := dr.Refs.HeldImagesOf(dr.Desired.Catalog(), raw)
+	images, err := dr.Refs.HeldImagesOf(dr.Desired.Catalog(), record)
 	return slices.ContainsFunc(images, func(image string) bool {
 		held, _ := dr.Registry.HasHold(repo, image)
 		return held
@@ -58,20 +58,20 @@ func (dr *Deliverer) SignsHeld(raw *catalogv1.Record) (bool, error) {
 }
 
 // holdSignature holds the content of a record if that signs a held image. An expired one is not fetched.
-func (dr *Deliverer) holdSignature(ctx context.Context, raw *catalogv1.Record) error {
-	repo, digest := raw.GetRepository(), catalog.TagDigest(raw)
-	if signs, err := dr.SignsHeld(raw); !signs || err != nil || dr.holdsAll(repo, digest) {
+func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record) error {
+	repo, digest := record.GetRepository(), catalog.TagDigest(record)
+	if signs, err := dr.SignsHeld(record); !signs || err != nil || dr.holdsAll(repo, digest) {
 		return err
 	}
-	if catalog.Optional(raw) {
+	if catalog.Optional(record) {
 		return dr.Registry.Hold(ctx, repo, digest)
 	}
-	err := dr.Node.CheckRecord(raw)
+	err := dr.Node.CheckRecord(record)
 	if err == nil {
-		err = dr.HoldContent(ctx, raw)
+		err = dr.HoldContent(ctx, record)
 	}
 	if err == nil { // an attestation may be signed itself
-		dr.queueSignatures(repo, catalog.Target{Descriptor: raw.GetTarget(), Referrers: raw.GetReferrers()})
+		dr.queueSignatures(repo, catalog.Target{Descriptor: record.GetTarget(), Referrers: record.GetReferrers()})
 	}
 	return err
 }
@@ -79,12 +79,12 @@ func (dr *Deliverer) holdSignature(ctx context.Context, raw *catalogv1.Record) e
 // holdForUndo holds the image of a tag that is about to be removed, and the signatures that the registry has of it.
 func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 	repo := m.ref.Repository
-	if err := dr.Registry.Hold(ctx, repo, m.ours); err != nil {
+	if err := dr.Registry.Hold(ctx, repo, m.observed); err != nil {
 		return err
 	}
-	image := catalog.Target{Descriptor: &catalogv1.Descriptor{Digest: m.ours}, Referrers: m.rec.GetReferrers()}
-	for _, raw := range dr.signaturesOf(repo, image) {
-		if err := dr.Registry.Hold(ctx, repo, catalog.TagDigest(raw)); err != nil {
+	image := catalog.Target{Descriptor: &catalogv1.Descriptor{Digest: m.observed}, Referrers: m.wanted.GetReferrers()}
+	for _, record := range dr.signaturesOf(repo, image) {
+		if err := dr.Registry.Hold(ctx, repo, catalog.TagDigest(record)); err != nil {
 			return err
 		}
 	}
@@ -94,7 +94,7 @@ func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 // forgetLostReferrers forgets the referrers that the registry no longer lists, before a tag moves to their image.
 // Nothing else shows their loss, since the registry accepts an image without them.
 func (d *delivery) forgetLostReferrers(ctx context.Context) error {
-	if d.holdOnly || d.ours == d.rec.GetTarget().GetDigest() {
+	if d.holdOnly || d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
 	}
 	known := map[string][]string{} // by subject
@@ -121,17 +121,17 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 // restoreSignatures puts the missing tags of an image's signatures before a tag moves to it, whatever the settings for
 // drift say.
 func (d *delivery) restoreSignatures(ctx context.Context) error {
-	if d.ours == d.rec.GetTarget().GetDigest() {
+	if d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
 	}
 	dr := d.site
 	image, _ := dr.Desired.Record(d.ref)
-	for _, raw := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
-		ref := catalog.RefOf(raw)
+	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
+		ref := catalog.RefOf(record)
 		if ref == d.ref || slices.Contains(d.signs, ref) { // tags can form a cycle
 			continue
 		}
-		if err := d.restoreSignature(ctx, raw, desired.HoldsContent(image)); err != nil {
+		if err := d.restoreSignature(ctx, record, desired.HoldsContent(image)); err != nil {
 			return &causes.SignatureError{Ref: ref, Err: err}
 		}
 	}
@@ -140,19 +140,19 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 
 // restoreSignature delivers a signature whose tag is missing. The first delivery of a signature is left to its own
 // worker, unless the image is released: a push must not wait for a signature of a lower priority.
-func (d *delivery) restoreSignature(ctx context.Context, raw *catalogv1.Record, released bool) error {
-	dr, ref, rec := d.site, catalog.RefOf(raw), d.site.Desired.Project(raw)
+func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, released bool) error {
+	dr, ref, wanted := d.site, catalog.RefOf(record), d.site.Desired.Project(record)
 	st, err := dr.Refs.Stored(ref)
-	if err != nil || rec.GetDeleted() {
+	if err != nil || wanted.GetDeleted() {
 		return err
 	}
-	digest := rec.GetTarget().GetDigest()
-	if freeze, _ := dr.Desired.Frozen(raw); freeze != nil && st.Base != digest {
+	digest := wanted.GetTarget().GetDigest()
+	if freeze, _ := dr.Desired.Frozen(record); freeze != nil && st.Base != digest {
 		return nil
 	}
 	had := st.Base != "" || st.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
-	wanted := (had || released) && !catalog.Optional(rec) && dr.Desired.Keeps(ref)
-	if !wanted && !dr.holdsAll(ref.Repository, digest) {
+	needed := (had || released) && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
+	if !needed && !dr.holdsAll(ref.Repository, digest) {
 		return nil
 	}
 	seenAt := time.Now()
@@ -161,14 +161,14 @@ func (d *delivery) restoreSignature(ctx context.Context, raw *catalogv1.Record, 
 	} else if !errors.Is(err, registry.ErrNotFound) {
 		return err
 	}
-	if err := dr.Node.CheckRecord(raw); err != nil {
+	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
 	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
-	m := dr.newMove(rec, "", seenAt)
+	m := dr.newMove(wanted, "", seenAt)
 	m.d.worker, m.d.signs = d.worker, append(slices.Clone(d.signs), d.ref)
 	err = dr.apply(ctx, m, func(context.Context) error {
-		if now, _ := dr.Desired.Record(ref); now.GetRevision() != raw.GetRevision() {
+		if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
 			return causes.ErrChanged
 		}
 		return nil

@@ -24,16 +24,16 @@ const (
 
 // traceRemoval runs do, which deletes a tag, in a span.
 func (dr *Deliverer) traceRemoval(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, do func(context.Context) error,
+	ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, do func(context.Context) error,
 ) error {
 	if dr.Tracer.Tracer == nil {
 		return do(ctx)
 	}
-	raw, _ := dr.Desired.Record(ref)
-	from := tracing.From{Parent: telemetry.TraceCause(raw, rec, dr.Config.Group, ours)}
+	record, _ := dr.Desired.Record(ref)
+	from := tracing.From{Parent: telemetry.TraceCause(record, wanted, dr.Config.Group, observed)}
 	ctx, span := dr.Tracer.StartFrom(ctx, telemetry.SpanRemove, from)
-	telemetry.DescribeRecord(span, ref, rec)
-	span.Text(tracing.Digest, ours)
+	telemetry.DescribeRecord(span, ref, wanted)
+	span.Text(tracing.Digest, observed)
 	err := do(ctx)
 	dr.Tracer.EndSpan(ctx, span, ref, err)
 	return err
@@ -45,32 +45,32 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 	if dr.Tracer.Tracer == nil {
 		return ctx, nil
 	}
-	from, name := tracing.From{Parent: d.rec.GetTraceparent()}, telemetry.SpanDeliver
+	from, name := tracing.From{Parent: d.wanted.GetTraceparent()}, telemetry.SpanDeliver
 	if d.holdOnly {
 		name = telemetry.SpanHold
 	} else {
-		raw, _ := dr.Desired.Record(d.ref)
-		from.Parent = telemetry.TraceCause(raw, d.rec, dr.Config.Group, d.ours)
+		record, _ := dr.Desired.Record(d.ref)
+		from.Parent = telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)
 	}
 	if dr.hadBefore(d) {
-		from, name = tracing.From{Link: d.rec.GetTraceparent(), Anew: true}, telemetry.SpanRepair
+		from, name = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}, telemetry.SpanRepair
 	}
 	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
-	telemetry.DescribeRecord(span, d.ref, d.rec)
+	telemetry.DescribeRecord(span, d.ref, d.wanted)
 	span.Number(tracing.Attempt, int64(dr.Queue.Failures(queue.KeyOf(d.ref)))+1)
 	return ctx, span
 }
 
 // hadBefore reports whether this registry showed, or held, the target of a delivery before.
 func (dr *Deliverer) hadBefore(d *delivery) bool {
-	digest := d.rec.GetTarget().GetDigest()
+	digest := d.wanted.GetTarget().GetDigest()
 	if d.holdOnly {
-		held, err := dr.Registry.HasHoldIn(dr.Registry.PlaceOf(d.ref.Repository, digest), d.ref.Repository, digest)
+		held, err := dr.Registry.HasHoldIn(dr.Registry.LocationOf(d.ref.Repository, digest), d.ref.Repository, digest)
 		return err == nil && held
 	}
 	st, err := dr.Refs.Stored(d.ref)
 	return err == nil && st.Base == digest &&
-		st.In(dr.Desired.Catalog()).BaseRevision == d.rec.GetRevision()
+		st.In(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()
 }
 
 // endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
@@ -117,11 +117,11 @@ func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched boo
 }
 
 // contentTrace returns the traceparent of the newest release of a digest, else that of the publish.
-func contentTrace(raw *catalogv1.Record, digest string) string {
-	for _, r := range slices.Backward(raw.GetReleases()) {
+func contentTrace(record *catalogv1.Record, digest string) string {
+	for _, r := range slices.Backward(record.GetReleases()) {
 		if r.GetTarget().GetDigest() == digest {
 			return r.GetTraceparent()
 		}
 	}
-	return raw.GetTraceparent()
+	return record.GetTraceparent()
 }

@@ -24,7 +24,7 @@ func (d *delivery) holdArrived(ctx context.Context) {
 		return
 	}
 	d.unheld.Store(0)
-	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.rec.GetTarget().GetDigest(), d.blobSizes); err != nil {
+	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), d.blobSizes); err != nil {
 		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
 	}
 }

@@ -136,7 +136,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	if tar != nil {
 		defer tar.Close()
 	}
-	if err != nil && baseErr == nil && !transfer.NoPlace(err) {
+	if err != nil && baseErr == nil && !transfer.SpoolTooSmall(err) {
 		return "", err // another attempt continues the delta
 	}
 	var saved int64

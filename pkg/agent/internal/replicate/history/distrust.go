@@ -45,14 +45,14 @@ func (h *History) DistrustNow() Distrust {
 // was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
 // what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
 // a push nor the intent to put it proves that it was there.
-func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool {
+func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool {
 	d, last := h.DistrustNow(), h.Refs.LastPush(ref)
 	switch {
 	case d.At.IsZero():
 		return false
-	case st.Known && ours == "":
+	case st.Known && observed == "":
 		return !st.At.After(d.At) || st.Intent != ""
-	case last.At.After(d.At), st.Known && ours != "" && last.Digest == ours && last.At.After(st.At):
+	case last.At.After(d.At), st.Known && observed != "" && last.Digest == observed && last.At.After(st.At):
 		return false
 	case st.Known:
 		return !st.At.After(d.At)

@@ -11,13 +11,13 @@ import (
 )
 
 // MergeInput returns what this site knows of a ref, for the three-way merge.
-func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input {
+func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) reconcile.Input {
 	snap := h.Desired.Catalog()
 	set := snap.Settings()
-	pushed := h.Refs.LastPush(ref).TimeOf(ours)
+	pushed := h.Refs.LastPush(ref).TimeOf(observed)
 	now := st.In(snap).Unpruned(snap, rec)
 	in := reconcile.Input{
-		Place: reconcile.Below, Ours: reconcile.Side{Known: true, Digest: ours},
+		Place: reconcile.Below, Ours: reconcile.Side{Known: true, Digest: observed},
 		Base: reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base}, BaseRevision: now.BaseRevision,
 		Intent: st.Intent, IntentRevision: now.IntentRevision, Theirs: rec,
 		Drift:    reconcile.Drift{Changed: set.GetDrift().GetChanged(), Deleted: set.GetDrift().GetDeleted()},
@@ -29,7 +29,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
 		in.Deletes = set.GetPublish().GetDeletes()
 		in.TheirsShown = h.Refs.WasShown(rec)
-		in.Existing = h.isOld(ref, rec, st, ours)
+		in.Existing = h.isOld(ref, rec, st, observed)
 	}
 	return in
 }

@@ -12,17 +12,17 @@ import (
 
 // isOld reports whether the image that a tag shows was in the registry before the agent, and was not pushed
 // again.
-func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool {
+func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	switch {
-	case ours == "", h.Refs.LastPush(ref).TimeOf(ours).After(h.DistrustNow().At):
+	case observed == "", h.Refs.LastPush(ref).TimeOf(observed).After(h.DistrustNow().At):
 		return false
-	case rec == nil && h.Refs.LastPush(ref).Digest == ours:
+	case rec == nil && h.Refs.LastPush(ref).Digest == observed:
 		return false // pushed after the registry was wiped or restored, and before that was noticed
 	case st.Existing:
 		// If the record is older than the baseline, this site joined later, or lost its data.
 		return rec == nil || rec.GetPublishedAt().AsTime().After(st.At)
 	case st.Base != "":
-		return st.BaseRevision == 0 && st.Base == ours
+		return st.BaseRevision == 0 && st.Base == observed
 	}
 	return rec == nil && st.At.IsZero() && !h.HasBaseline(ref.Repository)
 }

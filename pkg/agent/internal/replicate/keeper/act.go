@@ -21,12 +21,12 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 	if err != nil {
 		return err
 	}
-	ours, refusal, err := k.Registry.Look(ctx, ref)
+	observed, refusal, err := k.Registry.Look(ctx, ref)
 	if err != nil {
 		return k.leaveUnread(f, err)
 	}
-	k.gather(f, ours)
-	k.Announced.NoteShown(f.key, ours, f.since)
+	k.gather(f, observed)
+	k.Announced.NoteShown(f.key, observed, f.since)
 	if err := k.checkServed(ctx, f, refusal); err != nil {
 		return err
 	}
@@ -42,19 +42,19 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 	if err != nil {
 		return err
 	}
-	k.Refs.SetDisputed(f.ref, f.ours, d.Disputed)
+	k.Refs.SetDisputed(f.ref, f.observed, d.Disputed)
 	switch d.Next {
 	case reconcile.Republish:
 		return k.republish(ctx, f)
 	case reconcile.Requeue:
 		if d.Action == reconcile.Deliver { // it is not delivered, however long it waits for a worker
-			k.Refs.Lack(f.ref, f.rec.GetRevision())
+			k.Refs.Lack(f.ref, f.wanted.GetRevision())
 		}
 		k.Queue.Add(f.key)
 		return nil
 	case reconcile.Recall:
 		defer k.Queue.Add(f.key)
-		return k.Refs.Delivered(f.rec, f.since)
+		return k.Refs.Delivered(f.wanted, f.since)
 	case reconcile.Pause:
 		return &refs.Wait{For: queue.Timeout, After: d.Wait}
 	case reconcile.Distrust:
@@ -67,19 +67,19 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 		return err
 	}
 	if d.Action != reconcile.None {
-		k.Logger.Debug("decided on a ref", "ref", f.ref.String(), "revision", f.rec.GetRevision(),
+		k.Logger.Debug("decided on a ref", "ref", f.ref.String(), "revision", f.wanted.GetRevision(),
 			"action", d.Action.String(), "reason", d.Reason)
 	}
-	if !d.Action.Publishes() && !k.Publisher.AwaitsPush(f.key, f.ours) {
-		k.Refs.EndPublish(f.ref, catalog.TagDigest(f.rec))
+	if !d.Action.Publishes() && !k.Publisher.AwaitsPush(f.key, f.observed) {
+		k.Refs.EndPublish(f.ref, catalog.TagDigest(f.wanted))
 	}
 	switch {
 	case d.Next == reconcile.Freeze:
-		return k.Deliverer.Freeze(ctx, f.raw, f.ours, f.freeze, f.frozenUntil)
+		return k.Deliverer.Freeze(ctx, f.record, f.observed, f.freeze, f.frozenUntil)
 	case d.Next == reconcile.StandBy:
 		return &refs.Wait{For: queue.Member} // another member has changed the shared storage, and its record may be on its way
 	case d.Turn:
-		if err := k.Deliverer.CheckTurn(ctx, f.rec); err != nil {
+		if err := k.Deliverer.CheckTurn(ctx, f.wanted); err != nil {
 			return err
 		}
 	}
@@ -88,7 +88,7 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 
 // carryOut carries out a verdict.
 func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) error {
-	if catalog.Optional(f.rec) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
+	if catalog.Optional(f.wanted) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
 		return k.leaveExpired(f)
 	}
 	if d.Warn {
@@ -98,11 +98,11 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 	case reconcile.Lapse:
 		return k.lapse(ctx, f)
 	case reconcile.Publish:
-		return k.Publisher.PublishPush(ctx, f.ref, f.rec, f.ours, f.since)
+		return k.Publisher.PublishPush(ctx, f.ref, f.wanted, f.observed, f.since)
 	case reconcile.Unpublish:
-		return k.Publisher.PublishDeletion(ctx, f.rec, f.since)
+		return k.Publisher.PublishDeletion(ctx, f.wanted, f.since)
 	case reconcile.Conflict:
-		if err := k.Publisher.RecordConflict(ctx, f.ref, f.rec, f.ours, d.Reason); err != nil {
+		if err := k.Publisher.RecordConflict(ctx, f.ref, f.wanted, f.observed, d.Reason); err != nil {
 			return err
 		}
 		return k.move(ctx, f, d)
@@ -130,14 +130,14 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 // republish publishes a push that a delivery has overwritten. If it can't be published, the tag is reconciled
 // as it is.
 func (k *Keeper) republish(ctx context.Context, f *facts) error {
-	done, err := k.Publisher.PublishOverwritten(ctx, f.ref, f.rec, f.state, f.ours)
+	done, err := k.Publisher.PublishOverwritten(ctx, f.ref, f.wanted, f.state, f.observed)
 	if err != nil {
-		k.Publisher.NoteUnread(f.ref, f.rec, f.state, err)
+		k.Publisher.NoteUnread(f.ref, f.wanted, f.state, err)
 	}
 	if done || err != nil {
 		return err
 	}
-	k.gather(f, f.ours)
+	k.gather(f, f.observed)
 	f.Overwritten = false
 	return k.decideAndAct(ctx, f)
 }
@@ -146,23 +146,23 @@ func (k *Keeper) republish(ctx context.Context, f *facts) error {
 func (k *Keeper) move(ctx context.Context, f *facts, d reconcile.Decision) (err error) {
 	together := false
 	if d.Moves {
-		together, err = k.Deliverer.MoveWithRollout(ctx, f.raw, f.ours)
+		together, err = k.Deliverer.MoveWithRollout(ctx, f.record, f.observed)
 	}
 	switch {
 	case together || err != nil:
 	case d.Action == reconcile.Remove:
-		err = k.Deliverer.Remove(ctx, f.rec, f.ours, f.since)
+		err = k.Deliverer.Remove(ctx, f.wanted, f.observed, f.since)
 	default:
-		err = k.Deliverer.Deliver(ctx, f.rec, f.ours)
+		err = k.Deliverer.Deliver(ctx, f.wanted, f.observed)
 	}
 	if err == nil {
-		k.queueSignatures(f.ref.Repository, f.ours)
+		k.queueSignatures(f.ref.Repository, f.observed)
 	}
 	if err != nil || d.Action == reconcile.Remove || !k.Config.Headquarters() {
 		return err
 	}
 	st, err := k.Refs.Stored(f.ref)
-	if err == nil && st.Base == f.rec.GetTarget().GetDigest() { // else the tag waits for others, or for the end of a freeze
+	if err == nil && st.Base == f.wanted.GetTarget().GetDigest() { // else the tag waits for others, or for the end of a freeze
 		// A referrer that was pushed here meanwhile was not known to belong to this record then.
 		k.Queue.Add(f.key)
 	}
@@ -171,16 +171,16 @@ func (k *Keeper) move(ctx context.Context, f *facts, d reconcile.Decision) (err 
 
 // adopt notes that the registry shows the record already. Its referrers are published or delivered first.
 func (k *Keeper) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error {
-	if f.Shared && !f.rec.GetDeleted() {
+	if f.Shared && !f.wanted.GetDeleted() {
 		// Another member may have delivered it. Reading it notes what the storage has, so that this site does not
 		// send that again.
-		if _, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.ours); err != nil {
+		if _, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.observed); err != nil {
 			return err
 		}
 	}
 	if k.Config.Headquarters() {
 		// Signatures may have been pushed here for an image that all sites show already.
-		changed, unlisted, err := k.Publisher.PublishReferrers(ctx, f.ref, f.rec)
+		changed, unlisted, err := k.Publisher.PublishReferrers(ctx, f.ref, f.wanted)
 		if changed || err != nil {
 			return err
 		}
@@ -191,9 +191,9 @@ func (k *Keeper) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error
 		}
 	}
 	if !v.Referrers {
-		return k.Refs.Delivered(f.rec, f.since)
+		return k.Refs.Delivered(f.wanted, f.since)
 	}
-	err := k.Deliverer.Deliver(ctx, f.rec, f.ours)
+	err := k.Deliverer.Deliver(ctx, f.wanted, f.observed)
 	if k.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {
 		k.Queue.Add(f.key)
 	}
@@ -206,17 +206,17 @@ func (k *Keeper) checkSigned(f *facts, v reconcile.Verdict) error {
 	if !v.Action.Changes() || k.Config.Headquarters() {
 		return nil
 	}
-	if err := k.Node.CheckRecord(f.raw); err != nil || v.Action != reconcile.Trim {
+	if err := k.Node.CheckRecord(f.record); err != nil || v.Action != reconcile.Trim {
 		return err
 	}
 	// The tag makes way for newer ones, so these count as well.
 	snap := k.Desired.Catalog()
-	for rec := range snap.Repository(f.ref.Repository) {
-		if !k.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+	for record := range snap.Repository(f.ref.Repository) {
+		if !k.Desired.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
-		if err := k.Node.CheckRecord(rec); err != nil {
-			return fmt.Errorf("the newer tag %s: %w", catalog.RefOf(rec), err)
+		if err := k.Node.CheckRecord(record); err != nil {
+			return fmt.Errorf("the newer tag %s: %w", catalog.RefOf(record), err)
 		}
 	}
 	return nil

@@ -69,15 +69,15 @@ func (f *Follower) resume(snap *catalog.Snapshot) uint64 {
 	for _, id := range b.Open {
 		var ref catalog.Ref
 		ref.Repository, ref.Tag, _ = strings.Cut(id, ":")
-		if raw, ok := snap.Get(ref); ok {
-			f.QueueRecord(snap, raw)
-			f.Refs.Lack(ref, raw.GetRevision()) // it may have drifted, which the store does not say
+		if record, ok := snap.Get(ref); ok {
+			f.QueueRecord(snap, record)
+			f.Refs.Lack(ref, record.GetRevision()) // it may have drifted, which the store does not say
 		}
 		f.Queue.Add(queue.KeyOf(ref))
 	}
-	for raw := range snap.Marked() {
-		if !f.Refs.HasAhead(raw) { // that is known in memory only
-			f.offer(snap, raw)
+	for record := range snap.Marked() {
+		if !f.Refs.HasAhead(record) { // that is known in memory only
+			f.offer(snap, record)
 		}
 	}
 	return min(b.Revision, f.Desired.BeforeRecent(snap))

@@ -65,8 +65,8 @@ func TestBookmark(t *testing.T) {
 		withSite(t, func(t *testing.T, s *site) {
 			s.Desired.Few = 10
 			records := s.addRecords(n)
-			for _, rec := range records[1:] {
-				s.must(s.Refs.Delivered(rec, time.Now()))
+			for _, wanted := range records[1:] {
+				s.must(s.Refs.Delivered(wanted, time.Now()))
 			}
 			without, stop := s.restart(n)
 			s.Refs.Leave(catalog.RefOf(records[1]), records[1].GetRevision(), refs.Difference{State: refs.Drifted, Shows: imageB})

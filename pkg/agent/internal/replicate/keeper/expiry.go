@@ -13,7 +13,7 @@ import (
 // gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
 // look like retention, so its deletions are only reported.
 func (k *Keeper) gatherLapse(f *facts, snap *catalog.Snapshot) {
-	if !k.Config.Headquarters() || f.ours != "" || f.rec == nil || snap.Level() < catalog.LifecycleLevel {
+	if !k.Config.Headquarters() || f.observed != "" || f.wanted == nil || snap.Level() < catalog.LifecycleLevel {
 		return
 	}
 	f.MayLapse = k.History.HasMarker()
@@ -26,13 +26,13 @@ func (k *Keeper) gatherLapse(f *facts, snap *catalog.Snapshot) {
 // other sites still get it.
 func (k *Keeper) lapse(ctx context.Context, f *facts) error {
 	if !f.Deletion.GetExpires() {
-		if err := k.Publisher.ListLapse(ctx, f.rec); err != nil {
+		if err := k.Publisher.ListLapse(ctx, f.wanted); err != nil {
 			return err
 		}
 	}
-	if k.Desired.Lasts(f.raw) {
-		if err := k.Deliverer.HoldContent(ctx, f.rec); err != nil {
-			k.Refs.Lack(f.ref, f.rec.GetRevision())
+	if k.Desired.Lasts(f.record) {
+		if err := k.Deliverer.HoldContent(ctx, f.wanted); err != nil {
+			k.Refs.Lack(f.ref, f.wanted.GetRevision())
 			return err
 		}
 	}
@@ -42,17 +42,17 @@ func (k *Keeper) lapse(ctx context.Context, f *facts) error {
 
 // leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
 func (k *Keeper) leaveExpired(f *facts) error {
-	if f.ours == "" && f.state.Shows() {
-		err := k.Refs.Lost(f.rec, f.since) // first, so that the last of an image's tags finds no other
-		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasAsNew(f.rec) {
+	if f.observed == "" && f.state.Shows() {
+		err := k.Refs.Lost(f.wanted, f.since) // first, so that the last of an image's tags finds no other
+		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasAsNew(f.wanted) {
 			k.warnDeleted(f, reconcile.Verdict{
 				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters"})
 		}
 		return err
 	}
-	if f.ours != "" && f.ours == catalog.TagDigest(f.rec) && !f.Unkept && (f.Distrusted || f.state.Base != f.ours ||
-		f.state.BaseRevision != f.rec.GetRevision()) {
-		return k.Refs.Delivered(f.rec, f.since)
+	if f.observed != "" && f.observed == catalog.TagDigest(f.wanted) && !f.Unkept && (f.Distrusted || f.state.Base != f.observed ||
+		f.state.BaseRevision != f.wanted.GetRevision()) {
+		return k.Refs.Delivered(f.wanted, f.since)
 	}
 	k.markDone(f)
 	return nil

@@ -136,12 +136,12 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	changed := map[string]bool{}
 	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
 	together := keepsSome(snap)
-	for rec := range snap.Since(revision) {
-		if revision = rec.GetRevision(); snap.EpochOf(rec) == "" { // it is not complete yet, or about to be replaced
+	for record := range snap.Since(revision) {
+		if revision = record.GetRevision(); snap.EpochOf(record) == "" { // it is not complete yet, or about to be replaced
 			continue
 		}
-		if changed[rec.GetRepository()] = true; !together || catalog.Tombstone(rec) {
-			f.offer(snap, rec)
+		if changed[record.GetRepository()] = true; !together || catalog.Tombstone(record) {
+			f.offer(snap, record)
 		}
 	}
 	f.QueueKept(snap, changed)
@@ -166,28 +166,28 @@ func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
 const recentRecord = 10 * time.Minute
 
 // offer queues a record, or defers it.
-func (f *Follower) offer(snap *catalog.Snapshot, raw *catalogv1.Record) {
-	switch ref := catalog.RefOf(raw); {
-	case refs.Preference(raw) != transferv1.Priority_PRIORITY_BACKLOG:
-		f.QueueRecord(snap, raw)
-		f.Refs.Prefer(raw.GetRevision())
-	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(raw):
-		f.Refs.Defer(ref, raw.GetRevision())
+func (f *Follower) offer(snap *catalog.Snapshot, record *catalogv1.Record) {
+	switch ref := catalog.RefOf(record); {
+	case refs.Preference(record) != transferv1.Priority_PRIORITY_BACKLOG:
+		f.QueueRecord(snap, record)
+		f.Refs.Prefer(record.GetRevision())
+	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(record):
+		f.Refs.Defer(ref, record.GetRevision())
 	default:
-		f.QueueRecord(snap, raw)
+		f.QueueRecord(snap, record)
 	}
 }
 
 // mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
 // no delivery.
-func (f *Follower) mayWait(raw *catalogv1.Record) bool {
-	ref := catalog.RefOf(raw)
-	if catalog.Tombstone(raw) {
+func (f *Follower) mayWait(record *catalogv1.Record) bool {
+	ref := catalog.RefOf(record)
+	if catalog.Tombstone(record) {
 		if st, _ := f.Refs.Stored(ref); st.Shows() {
 			return false
 		}
 	}
-	return time.Since(raw.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
+	return time.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
@@ -195,8 +195,8 @@ func (f *Follower) mayWait(raw *catalogv1.Record) bool {
 func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 	for f.Refs.HasDeferred() && f.Checks.State().Err == nil && f.Queue.Admits() {
 		f.Refs.ExpectOlder()
-		for rec := range snap.Repository(f.Refs.TakeDeferred()) {
-			f.QueueRecord(snap, rec)
+		for record := range snap.Repository(f.Refs.TakeDeferred()) {
+			f.QueueRecord(snap, record)
 		}
 	}
 }
@@ -210,49 +210,49 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 		return
 	}
 	for repo := range changed {
-		for rec := range snap.Repository(repo) {
-			if catalog.Tombstone(rec) {
+		for record := range snap.Repository(repo) {
+			if catalog.Tombstone(record) {
 				continue
 			}
-			if ref := catalog.RefOf(rec); !f.Desired.KeepsIn(snap, ref) {
+			if ref := catalog.RefOf(record); !f.Desired.KeepsIn(snap, ref) {
 				f.Refs.Unkeep(ref)
 			}
-			if snap.EpochOf(rec) != "" {
-				f.offer(snap, rec)
+			if snap.EpochOf(record) != "" {
+				f.offer(snap, record)
 			}
 		}
 	}
 }
 
 // QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
-func (f *Follower) QueueRecord(snap *catalog.Snapshot, raw *catalogv1.Record) {
+func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
 	if f.Config.Headquarters() { // only there is the order of pushes decided
-		f.Refs.See(raw)
+		f.Refs.See(record)
 	}
-	f.Refs.Supersede(raw)
-	if !catalog.Tombstone(raw) {
-		f.Names.Claim(raw.GetRepository())
+	f.Refs.Supersede(record)
+	if !catalog.Tombstone(record) {
+		f.Names.Claim(record.GetRepository())
 	}
-	ref, rec := catalog.RefOf(raw), f.Desired.Project(raw)
+	ref, wanted := catalog.RefOf(record), f.Desired.Project(record)
 	st, err := f.Refs.Stored(ref)
-	delivered := st.Known && st.In(snap).BaseRevision == rec.GetRevision() && st.Intent == "" &&
-		f.Refs.HasAhead(raw) && st.HasPlatforms(rec, f.Desired.Platforms)
+	delivered := st.Known && st.In(snap).BaseRevision == wanted.GetRevision() && st.Intent == "" &&
+		f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
 	switch {
-	case catalog.Optional(raw):
+	case catalog.Optional(record):
 		f.Refs.Unkeep(ref)
 		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
-		f.Refs.Dismiss(ref, rec.GetRevision())
-	case !catalog.Tombstone(raw) && !f.Desired.KeepsIn(snap, ref):
+		f.Refs.Dismiss(ref, wanted.GetRevision())
+	case !catalog.Tombstone(record) && !f.Desired.KeepsIn(snap, ref):
 		if st.Known || err != nil {
 			f.Queue.Add(queue.KeyOf(ref)) // it was delivered here, and may have to go
 		}
-		f.Refs.Dismiss(ref, rec.GetRevision())
+		f.Refs.Dismiss(ref, wanted.GetRevision())
 	case !delivered:
-		f.Refs.Want(ref, rec.GetRevision())
+		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
-	case f.Config.Headquarters() && rec.GetOrigin() == f.Config.Site && rec.GetRevision() > f.quiet:
+	case f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.quiet:
 		// A referrer that was pushed just before this record was published did not belong to any record then.
 		f.Queue.Add(queue.KeyOf(ref))
 	}

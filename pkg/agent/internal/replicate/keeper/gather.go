@@ -29,14 +29,14 @@ const recordDelay = 3 * time.Second
 // facts are what is known of a ref when it is reconciled.
 type facts struct {
 	reconcile.Facts
-	ref   catalog.Ref
-	key   queue.Key
-	why   queue.Cause       // why the ref is reconciled
-	raw   *catalogv1.Record // as it is in the catalog; nil: it is not there
-	rec   *catalogv1.Record // as this site's group should show it
-	state refs.Stored       // what this site did last with the ref
-	ours  string            // the digest that the registry shows; empty: the tag is not there
-	since time.Time         // the registry was asked after this time
+	ref      catalog.Ref
+	key      queue.Key
+	why      queue.Cause       // why the ref is reconciled
+	record   *catalogv1.Record // as it is in the catalog; nil: it is not there
+	wanted   *catalogv1.Record // as this site's group should show it
+	state    refs.Stored       // what this site did last with the ref
+	observed string            // the digest that the registry shows; empty: the tag is not there
+	since    time.Time         // the registry was asked after this time
 
 	freeze      *catalogv1.Freeze // nil: the tag is not frozen
 	frozenUntil time.Time
@@ -45,50 +45,50 @@ type facts struct {
 // recall returns the record and the stored state of a ref. They must be read before the registry.
 func (k *Keeper) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
 	f = &facts{ref: ref, key: queue.KeyOf(ref), why: why}
-	f.raw, f.rec = k.Desired.Record(ref)
+	f.record, f.wanted = k.Desired.Record(ref)
 	f.since = time.Now()
 	f.state, err = k.Refs.Stored(ref)
 	return f, err
 }
 
-// gather completes the facts of a ref whose tag shows ours, with all that needs no request.
-func (k *Keeper) gather(f *facts, ours string) {
+// gather completes the facts of a ref whose tag shows the observed digest, with all that needs no request.
+func (k *Keeper) gather(f *facts, observed string) {
 	snap := k.Desired.Catalog()
-	f.ours = ours
-	f.freeze, f.frozenUntil = k.Desired.Frozen(f.raw)
+	f.observed = observed
+	f.freeze, f.frozenUntil = k.Desired.Frozen(f.record)
 	f.Facts = reconcile.Facts{
-		Input:  k.History.MergeInput(f.ref, f.rec, f.state, ours),
+		Input:  k.History.MergeInput(f.ref, f.wanted, f.state, observed),
 		Swept:  f.why != queue.Prompted,
 		Shadow: k.Desired.Shadows(f.ref.Repository),
 		Frozen: f.freeze != nil,
 
-		Overwritten: k.Publisher.Overwritten(f.ref, f.rec, f.state, ours),
-		Announced:   k.Announced.Expects(f.key, ours),
+		Overwritten: k.Publisher.Overwritten(f.ref, f.wanted, f.state, observed),
+		Announced:   k.Announced.Expects(f.key, observed),
 		Deletion:    snap.Deletion(f.ref, k.Config.Site),
 
-		Index:          desired.IsIndex(f.rec.GetTarget()),
-		LacksPlatforms: !f.state.HasPlatforms(f.rec, k.Desired.Platforms),
-		Incomplete:     k.Refs.IsIncomplete(f.ref, ours),
+		Index:          desired.IsIndex(f.wanted.GetTarget()),
+		LacksPlatforms: !f.state.HasPlatforms(f.wanted, k.Desired.Platforms),
+		Incomplete:     k.Refs.IsIncomplete(f.ref, observed),
 
 		Shared:            k.Config.Registry.Shared != "",
-		DisputedFor:       k.Refs.DisputedFor(f.ref, ours),
+		DisputedFor:       k.Refs.DisputedFor(f.ref, observed),
 		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
 	}
-	f.Distrusted = k.History.Distrusted(f.ref, f.state, ours)
-	f.Unkept = f.rec != nil && !f.rec.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
-	if f.rec != nil && ours == "" && f.Drift.Deleted == "accept" {
+	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
+	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
+	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
 		current := k.Desired.Current(snap, f.ref.Repository)
-		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.rec.GetTarget().GetDigest())
+		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.wanted.GetTarget().GetDigest())
 		f.Newest, f.Only, f.Live = image == current.Newest, current.Only, current.Live[image]
 		if pin, _ := snap.Get(catalog.PinRef(f.ref.Repository, catalog.SignedDigest(f.ref.Tag))); catalog.IsPin(pin) {
 			f.Live = true // a pin keeps its signatures
 		}
 	}
-	if f.Shadow && f.rec != nil && ours == "" {
-		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.rec, true), k.History.DeletionReported(f.rec, false)
+	if f.Shadow && f.wanted != nil && observed == "" {
+		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.wanted, true), k.History.DeletionReported(f.wanted, false)
 	}
-	if ours == "" && catalog.SignedDigest(f.ref.Tag) != "" {
-		f.SignsHeld, _ = k.Deliverer.SignsHeld(f.raw) // a store that fails ends the attempt elsewhere
+	if observed == "" && catalog.SignedDigest(f.ref.Tag) != "" {
+		f.SignsHeld, _ = k.Deliverer.SignsHeld(f.record) // a store that fails ends the attempt elsewhere
 	}
 	k.gatherLapse(f, snap)
 	if f.Shared {
@@ -117,7 +117,7 @@ func (k *Keeper) decide(ctx context.Context, f *facts) (reconcile.Decision, erro
 func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bool, error) {
 	switch q {
 	case reconcile.HasPlatforms:
-		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.ours)
+		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.observed)
 		if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 			return false, cmp.Or(err, ctx.Err())
 		}
@@ -127,12 +127,12 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 	case reconcile.IsIntact:
 		intact, err := k.History.Intact(ctx)
 		// Another worker may have noted the loss since the facts were gathered.
-		return intact && k.History.Distrusted(f.ref, f.state, f.ours) == f.Distrusted, err
+		return intact && k.History.Distrusted(f.ref, f.state, f.observed) == f.Distrusted, err
 	case reconcile.ChangedByUser:
-		if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.ours != "" {
+		if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.observed != "" {
 			return newer, err
 		}
-		return k.History.LeftContent(ctx, f.rec)
+		return k.History.LeftContent(ctx, f.wanted)
 	case reconcile.LeftWithImage:
 		image, err := k.Registry.Observe(ctx, catalog.Ref{Repository: f.ref.Repository, Tag: catalog.SignedDigest(f.ref.Tag)})
 		if errors.Is(err, registry.ErrPullRule) {
@@ -140,7 +140,7 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 		}
 		return image == "", err
 	case reconcile.HasReferrers:
-		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.rec)
+		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.wanted)
 		return len(unlisted) == 0, err
 	}
 	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
@@ -151,21 +151,21 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 func (k *Keeper) showsNewer(ctx context.Context, f *facts) (bool, error) {
 	const tries, atMost = 3, 10_000 // requests, and records
 	n, read := 0, 0
-	for rec := range k.Desired.Catalog().Since(f.rec.GetRevision()) {
+	for record := range k.Desired.Catalog().Since(f.wanted.GetRevision()) {
 		if read++; read > atMost {
 			break
 		}
-		if rec.GetOrigin() != k.Config.Site || catalog.Tombstone(rec) || catalog.RefOf(rec) == f.ref {
+		if record.GetOrigin() != k.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == f.ref {
 			continue
 		}
 		if n++; n > tries {
 			break
 		}
-		shown, err := k.Registry.Observe(ctx, catalog.RefOf(rec))
+		shown, err := k.Registry.Observe(ctx, catalog.RefOf(record))
 		if err != nil {
 			return false, err
 		}
-		if shown == rec.GetTarget().GetDigest() {
+		if shown == record.GetTarget().GetDigest() {
 			return true, nil
 		}
 	}

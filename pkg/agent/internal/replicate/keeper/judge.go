@@ -28,7 +28,7 @@ func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
 	switch d := reconcile.Decide(f.Facts); {
 	case f.Distrusted, d.Next != reconcile.Act && d.Next != reconcile.Watch:
 		return false, nil
-	case d.Action == reconcile.Foreign && f.rec == nil && !k.isNewOld(f):
+	case d.Action == reconcile.Foreign && f.wanted == nil && !k.isNewOld(f):
 		return k.Content.IsIndexed(ref.Repository, shown)
 	default: // in shadow mode nothing is stored of a tag that is as the catalog says
 		return d.Action == reconcile.None || d.Action == reconcile.Adopt && f.Shadow, nil
@@ -38,18 +38,18 @@ func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
 // Waits reports whether something is to be done for a ref although its tag has not changed. In shadow mode no content is
 // brought ahead of a tag.
 func (k *Keeper) Waits(ref catalog.Ref) bool {
-	raw, _ := k.Desired.Record(ref)
+	record, _ := k.Desired.Record(ref)
 	_, announced := k.Announced.Get(queue.KeyOf(ref))
 	switch k.Refs.Pending(ref).GetState() {
 	case "", refs.Accepted, refs.Drifted: // the tag is left as it is
 	default:
 		return true
 	}
-	return announced || k.Refs.Repair(ref) > 0 || !k.Desired.Shadows(ref.Repository) && !k.Refs.HasAhead(raw) ||
+	return announced || k.Refs.Repair(ref) > 0 || !k.Desired.Shadows(ref.Repository) && !k.Refs.HasAhead(record) ||
 		k.Desired.Catalog().Deletion(ref, k.Config.Site) != nil && !k.Desired.Rests(ref)
 }
 
-// NoteMissing makes a ref pending that a wiped or restored registry does not list. So all such tags are in line before
+// NoteMissing makes a ref pending that a wiped or restored registry does not list. So all such tags are in the order before
 // the first one is put.
 func (k *Keeper) NoteMissing(ref catalog.Ref) {
 	f, err := k.recall(ref, queue.Swept)
@@ -58,7 +58,7 @@ func (k *Keeper) NoteMissing(ref catalog.Ref) {
 	}
 	k.gather(f, "")
 	if d := reconcile.Decide(f.Facts); d.Next == reconcile.Requeue && d.Action == reconcile.Deliver {
-		k.Refs.Lack(ref, f.rec.GetRevision())
+		k.Refs.Lack(ref, f.wanted.GetRevision())
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -26,24 +27,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/reconcile"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Node is this site's member of its group. *tree.Node implements it.
-type Node interface {
-	// CheckRecord returns an error if a record's signature does not verify.
-	CheckRecord(*catalogv1.Record) error
-	Roster() tree.Roster
-}
-
 // History knows the past of the registry. *history.History implements it.
 type History interface {
-	MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) reconcile.Input
-	Distrusted(ref catalog.Ref, st refs.Stored, ours string) bool
+	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
+	Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool
 	Intact(context.Context) (bool, error)
 	HasMarker() bool
-	DeletionReported(rec *catalogv1.Record, shown bool) bool
+	DeletionReported(wanted *catalogv1.Record, shown bool) bool
 	LeftContent(context.Context, *catalogv1.Record) (bool, error)
 
 	CheckMarker(context.Context) (lost bool, err error)
@@ -59,22 +52,15 @@ type Registry interface {
 	IsListed(context.Context, catalog.Ref) (bool, error)
 }
 
-// Content is the index of what the registry has. *source.Local implements it.
-type Content interface {
-	Manifests(image string) []string
-	ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error)
-	IsIndexed(repo, digest string) (bool, error)
-}
-
 // Deliverer changes tags in the registry. *deliver.Deliverer implements it.
 type Deliverer interface {
-	FinishMove(ctx context.Context, rec *catalogv1.Record) error
+	FinishMove(ctx context.Context, wanted *catalogv1.Record) error
 	CheckTurn(context.Context, *catalogv1.Record) error
-	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
-	Remove(ctx context.Context, rec *catalogv1.Record, ours string, seenAt time.Time) error
+	Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error
+	Remove(ctx context.Context, wanted *catalogv1.Record, observed string, seenAt time.Time) error
 	Trim(context.Context, *catalogv1.Record) error
-	MoveWithRollout(ctx context.Context, raw *catalogv1.Record, ours string) (bool, error)
-	Freeze(ctx context.Context, raw *catalogv1.Record, ours string, f *catalogv1.Freeze, until time.Time) error
+	MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error)
+	Freeze(ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
 	SignsHeld(*catalogv1.Record) (bool, error)
@@ -82,16 +68,16 @@ type Deliverer interface {
 
 // Publisher changes the catalog. *publish.Publisher implements it.
 type Publisher interface {
-	Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool
-	AwaitsPush(k queue.Key, ours string) bool
+	Overwritten(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) bool
+	AwaitsPush(k queue.Key, observed string) bool
 	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
 
-	PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, seen time.Time) error
-	PublishOverwritten(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) (bool, error)
-	RecordConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string) error
-	NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error)
+	PublishPush(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, seen time.Time) error
+	PublishOverwritten(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) (bool, error)
+	RecordConflict(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed, reason string) error
+	NoteUnread(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, err error)
 
-	PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error
+	PublishDeletion(ctx context.Context, wanted *catalogv1.Record, since time.Time) error
 	ListLapse(context.Context, *catalogv1.Record) error
 	EndDeletion(context.Context, *catalogv1.Record) error
 	WithdrawDeletion(context.Context, catalog.Ref) error
@@ -105,8 +91,8 @@ type Publisher interface {
 // Announcements are the changes that the registry has reported and does not show yet.
 type Announcements interface {
 	Get(queue.Key) (publish.Announcement, bool)
-	Expects(k queue.Key, ours string) bool
-	NoteShown(k queue.Key, ours string, asked time.Time)
+	Expects(k queue.Key, observed string) bool
+	NoteShown(k queue.Key, observed string, asked time.Time)
 }
 
 // Keeper reconciles the refs in a queue. It has no state of its own.
@@ -117,9 +103,9 @@ type Keeper struct {
 	Refs      *refs.Table
 	Queue     *queue.Queue
 	Checks    *local.Checks
-	Node      Node
+	Node      *tree.Node
 	Registry  Registry
-	Content   Content
+	Content   *source.Local
 	History   History
 	Announced Announcements
 	Deliverer Deliverer

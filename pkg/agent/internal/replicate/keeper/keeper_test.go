@@ -160,12 +160,12 @@ func (s *site) CheckMarker(context.Context) (bool, error) {
 	return s.lost, s.did("marker")
 }
 
-func (s *site) Deliver(_ context.Context, rec *catalogv1.Record, _ string) error {
+func (s *site) Deliver(_ context.Context, wanted *catalogv1.Record, _ string) error {
 	if s.fails != nil {
 		return s.fails
 	}
-	s.shows = catalog.TagDigest(rec)
-	return errors.Join(s.did("deliver"), s.Refs.Delivered(rec, time.Now()))
+	s.shows = catalog.TagDigest(wanted)
+	return errors.Join(s.did("deliver"), s.Refs.Delivered(wanted, time.Now()))
 }
 
 func (s *site) Freeze(context.Context, *catalogv1.Record, string, *catalogv1.Freeze, time.Time) error {
@@ -197,10 +197,10 @@ func TestKeeper_DeliversNewRecord(t *testing.T) {
 
 func TestKeeper_SweepOnlyRequeues(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
-		rec := s.publish(imageB)
+		wanted := s.publish(imageB)
 		s.must(s.keeper.reconcileTag(t.Context(), web, queue.Swept))
 		s.expect(0, "")
-		if p := s.Refs.Pending(web); p.GetRevision() != rec.GetRevision() {
+		if p := s.Refs.Pending(web); p.GetRevision() != wanted.GetRevision() {
 			t.Errorf("the ref is reported as %v", p)
 		}
 		go s.keeper.Work(t.Context())

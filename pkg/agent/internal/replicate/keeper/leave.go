@@ -17,19 +17,19 @@ import (
 
 // leave reports a tag that differs from its record.
 func (k *Keeper) leave(f *facts, state, reason string, cause *treev1.Trouble) {
-	k.Refs.Leave(f.ref, f.rec.GetRevision(), refs.Difference{State: state, Shows: f.ours, Reason: reason, Cause: cause})
+	k.Refs.Leave(f.ref, f.wanted.GetRevision(), refs.Difference{State: state, Shows: f.observed, Reason: reason, Cause: cause})
 }
 
 // leaveUnread handles the error of a tag that could not be read. In a closed repository that is no error, unless
 // the site should have the image.
 func (k *Keeper) leaveUnread(f *facts, err error) error {
 	if !local.IsClosed(err) {
-		k.Publisher.NoteUnread(f.ref, f.rec, f.state, err)
+		k.Publisher.NoteUnread(f.ref, f.wanted, f.state, err)
 		return err
 	}
-	k.Refs.EndPublish(f.ref, catalog.TagDigest(f.rec))
-	publishedHere := k.Config.Headquarters() && f.rec.GetOrigin() == k.Config.Site // by an earlier version
-	if f.rec != nil && !publishedHere && !f.rec.GetDeleted() && !catalog.Optional(f.rec) && k.Desired.Keeps(f.ref) {
+	k.Refs.EndPublish(f.ref, catalog.TagDigest(f.wanted))
+	publishedHere := k.Config.Headquarters() && f.wanted.GetOrigin() == k.Config.Site // by an earlier version
+	if f.wanted != nil && !publishedHere && !f.wanted.GetDeleted() && !catalog.Optional(f.wanted) && k.Desired.Keeps(f.ref) {
 		return err
 	}
 	k.markDone(f)
@@ -38,18 +38,18 @@ func (k *Keeper) leaveUnread(f *facts, err error) error {
 
 // report reports a tag that differs from its record and is left as it is.
 func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) error {
-	if f.ours == "" && f.Deletion != nil {
-		return k.Publisher.EndDeletion(ctx, f.rec)
+	if f.observed == "" && f.Deletion != nil {
+		return k.Publisher.EndDeletion(ctx, f.wanted)
 	}
 	k.Events.Warning("Drift", f.ref.String(), v.Reason)
-	k.leave(f, refs.Drifted, v.Reason, k.ExplainDrift(f.ref, f.ours))
+	k.leave(f, refs.Drifted, v.Reason, k.ExplainDrift(f.ref, f.observed))
 	return nil
 }
 
 // warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
 // first time is news.
 func (k *Keeper) warnDeleted(f *facts, v reconcile.Verdict) {
-	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.FirstLoss(f.ref, catalog.TagDigest(f.rec)) {
+	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.FirstLoss(f.ref, catalog.TagDigest(f.wanted)) {
 		return
 	}
 	what := v.Reason
@@ -65,15 +65,15 @@ func (k *Keeper) warnDeleted(f *facts, v reconcile.Verdict) {
 // again.
 func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
 	if k.isNewOld(f) {
-		if err := k.Refs.ReadOld(f.ref, f.state, f.ours, f.since); err != nil {
+		if err := k.Refs.ReadOld(f.ref, f.state, f.observed, f.since); err != nil {
 			return err
 		}
-	} else if indexed, err := k.Content.IsIndexed(f.ref.Repository, f.ours); err != nil {
+	} else if indexed, err := k.Content.IsIndexed(f.ref.Repository, f.observed); err != nil {
 		return err
 	} else if !indexed {
 		k.Index(ctx, f.ref)
 	}
-	if f.rec.GetDeleted() && f.ours != "" {
+	if f.wanted.GetDeleted() && f.observed != "" {
 		// The deletion is done, but people should see that the site still shows the tag.
 		k.leave(f, refs.Accepted,
 			"pushed here, and never at headquarters: the deletion leaves it as it is",
@@ -89,36 +89,36 @@ func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
 // isNewOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
 func (k *Keeper) isNewOld(f *facts) bool {
 	return k.Config.Headquarters() &&
-		(f.Distrusted || f.Existing && (f.state.Base != f.ours || f.state.Gone))
+		(f.Distrusted || f.Existing && (f.state.Base != f.observed || f.state.Gone))
 }
 
 // leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
 func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
-	absent := f.state.Known && f.ours == ""
+	absent := f.state.Known && f.observed == ""
 	if f.Unkept && absent {
-		return k.Refs.Trimmed(f.ref, f.rec.GetRevision())
+		return k.Refs.Trimmed(f.ref, f.wanted.GetRevision())
 	}
 	if f.Unkept {
-		k.Refs.Dismiss(f.ref, f.rec.GetRevision())
+		k.Refs.Dismiss(f.ref, f.wanted.GetRevision())
 		return nil
 	}
-	if f.rec == nil && absent && f.state.IsOld() && k.Config.Headquarters() {
+	if f.wanted == nil && absent && f.state.IsOld() && k.Config.Headquarters() {
 		return k.History.ForgetOld(ctx, f.ref)
 	}
-	if f.Distrusted && f.state.Known && f.rec.GetRevision() == f.state.BaseRevision {
+	if f.Distrusted && f.state.Known && f.wanted.GetRevision() == f.state.BaseRevision {
 		// The tag was found correct since the registry was lost, so a later change to it counts again.
 		if err := k.Refs.Confirm(f.ref, f.state, f.since); err != nil {
 			return err
 		}
 	}
-	if f.why != queue.Swept && f.rec != nil && !f.rec.GetDeleted() && f.ours == f.rec.GetTarget().GetDigest() {
-		if changed, err := k.Publisher.SyncReferrers(ctx, f.ref, f.rec); changed || err != nil {
+	if f.why != queue.Swept && f.wanted != nil && !f.wanted.GetDeleted() && f.observed == f.wanted.GetTarget().GetDigest() {
+		if changed, err := k.Publisher.SyncReferrers(ctx, f.ref, f.wanted); changed || err != nil {
 			return err
 		}
 	}
-	if st := f.state; st.Intent != "" && st.Intent == f.ours && f.ours == catalog.TagDigest(f.rec) &&
-		st.IntentRevision == f.rec.GetRevision() {
-		if err := k.Deliverer.FinishMove(ctx, f.rec); err != nil {
+	if st := f.state; st.Intent != "" && st.Intent == f.observed && f.observed == catalog.TagDigest(f.wanted) &&
+		st.IntentRevision == f.wanted.GetRevision() {
+		if err := k.Deliverer.FinishMove(ctx, f.wanted); err != nil {
 			return err
 		}
 	}
@@ -128,8 +128,8 @@ func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
 
 // markDone notes that nothing is left to do for the ref.
 func (k *Keeper) markDone(f *facts) {
-	if f.rec != nil {
-		k.Refs.Done(f.ref, f.rec.GetRevision())
+	if f.wanted != nil {
+		k.Refs.Done(f.ref, f.wanted.GetRevision())
 	} else {
 		k.Refs.Drop(f.ref)
 	}

@@ -121,7 +121,7 @@ func (m *Missing) neededRepositories() []string {
 	snap := m.Desired.Catalog()
 	pending, _ := m.Refs.PendingRefs()
 	for p := range pending {
-		if rec, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); ok && !catalog.Tombstone(rec) {
+		if record, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); ok && !catalog.Tombstone(record) {
 			needed[p.GetRepository()] = true
 		}
 	}

@@ -16,11 +16,11 @@ import (
 // checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
 // tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
 func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error {
-	if f.ours == "" || f.ours != catalog.TagDigest(f.rec) || f.Shadow || f.Unkept || catalog.Optional(f.rec) {
+	if f.observed == "" || f.observed != catalog.TagDigest(f.wanted) || f.Shadow || f.Unkept || catalog.Optional(f.wanted) {
 		return k.Refs.ClearUnserved(f.ref)
 	}
-	if refusal == nil && desired.IsIndex(f.rec.GetTarget()) && (f.why != queue.Swept || k.Refs.Unserved(f.ref) != "") {
-		refusal = k.Registry.CheckPlatforms(ctx, f.ref, f.ours)
+	if refusal == nil && desired.IsIndex(f.wanted.GetTarget()) && (f.why != queue.Swept || k.Refs.Unserved(f.ref) != "") {
+		refusal = k.Registry.CheckPlatforms(ctx, f.ref, f.observed)
 	}
 	switch {
 	case refusal == nil:
@@ -28,7 +28,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 	case !errors.Is(refusal, registry.ErrPullRule):
 		return refusal
 	}
-	return k.Refs.SetUnserved(f.ref, f.rec.GetRevision(), f.ours, k.Registry.HandleRefusal(ctx, f.ref, f.ours, refusal))
+	return k.Refs.SetUnserved(f.ref, f.wanted.GetRevision(), f.observed, k.Registry.HandleRefusal(ctx, f.ref, f.observed, refusal))
 }
 
 // refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
@@ -39,12 +39,12 @@ func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Durati
 		return k.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
 	}
 	wait := queue.Delay(k.Env, failures, queue.FetchBackoffMax, 0)
-	raw, _ := k.Desired.Record(ref)
-	since := raw.GetPublishedAt()
+	record, _ := k.Desired.Record(ref)
+	since := record.GetPublishedAt()
 	if push := k.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if time.Since(since.AsTime()) < recentRecord || desired.HoldsContent(raw) && k.Refs.Pending(ref).GetState() == refs.Waiting {
+	if time.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && k.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
 	round := time.Duration(k.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause

@@ -17,7 +17,7 @@ func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) erro
 			return err
 		}
 	}
-	would := "would deliver " + catalog.TagDigest(f.rec)
+	would := "would deliver " + catalog.TagDigest(f.wanted)
 	why := causes.Shadow(would, d.Reason)
 	switch d.Action {
 	case reconcile.None, reconcile.Adopt:
@@ -39,18 +39,18 @@ func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) erro
 // watchEqual handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
 // the shadow mode ends, the tag is compared as if this site saw it for the first time.
 func (k *Keeper) watchEqual(ctx context.Context, f *facts) error {
-	if f.rec == nil {
+	if f.wanted == nil {
 		return nil
 	}
-	if f.ours == catalog.TagDigest(f.rec) {
-		k.Refs.SeeShown(f.rec) // so the next push here is later, even without a notification
+	if f.observed == catalog.TagDigest(f.wanted) {
+		k.Refs.SeeShown(f.wanted) // so the next push here is later, even without a notification
 	}
-	if k.Config.Headquarters() && !f.Swept && f.ours != "" && f.ours == catalog.TagDigest(f.rec) {
-		if changed, _, err := k.Publisher.PublishReferrers(ctx, f.ref, f.rec); changed || err != nil {
+	if k.Config.Headquarters() && !f.Swept && f.observed != "" && f.observed == catalog.TagDigest(f.wanted) {
+		if changed, _, err := k.Publisher.PublishReferrers(ctx, f.ref, f.wanted); changed || err != nil {
 			return err
 		}
 	}
-	k.Refs.Dismiss(f.ref, f.rec.GetRevision())
+	k.Refs.Dismiss(f.ref, f.wanted.GetRevision())
 	return nil
 }
 
@@ -58,7 +58,7 @@ func (k *Keeper) watchEqual(ctx context.Context, f *facts) error {
 // record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
 func (k *Keeper) lookAgain(f *facts) {
 	const atLeast, until = time.Second, 5 * time.Minute
-	if age := time.Since(f.rec.GetPublishedAt().AsTime()).Abs(); age < until {
+	if age := time.Since(f.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
 		k.Queue.Later(f.key, max(age, atLeast))
 	}
 }

@@ -17,11 +17,11 @@ const trimAgain = 5 * time.Minute
 func (k *Keeper) trim(ctx context.Context, f *facts) error {
 	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(f.ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
-		return k.Deliverer.Trim(ctx, f.rec)
+		return k.Deliverer.Trim(ctx, f.wanted)
 	}
-	for rec := range snap.Repository(f.ref.Repository) {
-		ref, want := catalog.RefOf(rec), catalog.ShownBy(rec, k.Config.Group)
-		if catalog.SignedDigest(ref.Tag) != "" || catalog.Tombstone(rec) || !k.Desired.KeepsIn(snap, ref) {
+	for record := range snap.Repository(f.ref.Repository) {
+		ref, want := catalog.RefOf(record), catalog.ShownBy(record, k.Config.Group)
+		if catalog.SignedDigest(ref.Tag) != "" || catalog.Tombstone(record) || !k.Desired.KeepsIn(snap, ref) {
 			continue
 		}
 		st, err := k.Refs.Stored(ref)
@@ -33,7 +33,7 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 			return nil
 		}
 	}
-	return k.Deliverer.Trim(ctx, f.rec)
+	return k.Deliverer.Trim(ctx, f.wanted)
 }
 
 // queueSignatures queues the signatures that may have waited for a tag to leave an image.

@@ -22,8 +22,8 @@ func (k *Keeper) Work(ctx context.Context) {
 
 // attempt does what is due for a key, and reports the outcome.
 func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
-	raw, _ := k.Desired.Catalog().Get(key.Ref())
-	freeze, _ := k.Desired.Frozen(raw)
+	record, _ := k.Desired.Catalog().Get(key.Ref())
+	freeze, _ := k.Desired.Frozen(record)
 	tag, err := k.handle(ctx, key)
 	if err == nil {
 		err = k.Refs.Refusal(key.Ref()) // last, so that it delays no other work for the ref
@@ -42,8 +42,8 @@ func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
 func (k *Keeper) priority(key queue.Key) transferv1.Priority {
 	ref := key.Ref()
 	p, _ := k.Refs.Priority(ref)
-	raw, _ := k.Desired.Catalog().Get(ref)
-	if _, announced := k.Announced.Get(key); announced || key.Digest != "" || catalog.Tombstone(raw) {
+	record, _ := k.Desired.Catalog().Get(ref)
+	if _, announced := k.Announced.Get(key); announced || key.Digest != "" || catalog.Tombstone(record) {
 		return max(p, transferv1.Priority_PRIORITY_PUSH)
 	}
 	return p
@@ -71,8 +71,8 @@ func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, e
 	if err := k.RepairHolds(ctx, ref); err != nil {
 		return tag, err
 	}
-	if raw, _ := k.Desired.Record(ref); catalog.Tombstone(raw) {
-		k.Refs.Done(ref, raw.GetRevision()) // an earlier attempt may have failed
+	if record, _ := k.Desired.Record(ref); catalog.Tombstone(record) {
+		k.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
 	}
 	return tag, k.Refs.Repaired(ref, repair)
 }
@@ -83,7 +83,7 @@ func (k *Keeper) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Caus
 	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
 		return tagErr
 	}
-	if raw, _ := k.Desired.Record(ref); why != queue.Prompted && !k.Refs.HasAhead(raw) && k.Desired.Keeps(ref) {
+	if record, _ := k.Desired.Record(ref); why != queue.Prompted && !k.Refs.HasAhead(record) && k.Desired.Keeps(ref) {
 		k.Queue.Add(queue.KeyOf(ref))
 		return tagErr
 	}

@@ -18,10 +18,10 @@ import (
 // content under a hold. It must be called before the tag moves, so that the push is not lost if nobody
 // decides in time.
 func (p *Publisher) RecordConflict(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours, reason string,
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
-	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, ours))
-	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, ours)
+	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, observed))
+	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, observed)
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil // it is no longer complete, so nobody can choose it
 	}
@@ -31,10 +31,10 @@ func (p *Publisher) RecordConflict(
 	c := &catalogv1.Conflict{
 		Repository: ref.Repository, Tag: ref.Tag, Target: target, Site: p.Config.Site,
 		Winner: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(), Reason: reason,
-		PushedBy:   p.Refs.LastPush(ref).ActorOf(ours),
+		PushedBy:   p.Refs.LastPush(ref).ActorOf(observed),
 		WinnerSite: rec.GetOrigin(), WinnerPushedAt: rec.GetPushedAt(), WinnerPublishedBy: rec.GetPublishedBy(),
 	}
-	if at := p.Refs.LastPush(ref).TimeOf(ours); !at.IsZero() {
+	if at := p.Refs.LastPush(ref).TimeOf(observed); !at.IsZero() {
 		c.PushedAt = timestamppb.New(at)
 	}
 	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
@@ -47,5 +47,5 @@ func (p *Publisher) RecordConflict(
 		return err
 	}
 	// List the conflict first, or a sweep in between removes a hold that nothing needs.
-	return p.Registry.Hold(ctx, ref.Repository, ours)
+	return p.Registry.Hold(ctx, ref.Repository, observed)
 }

@@ -20,10 +20,10 @@ import (
 // acknowledged and reported push is in the catalog's history, or was replaced by a later push at the same
 // registry, or is listed as a conflict.
 func (p *Publisher) PublishOverwritten(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string,
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (done bool, err error) {
 	push := p.Refs.LastPush(ref)
-	if !p.wasOverwritten(ref, rec, st, ours, push) {
+	if !p.wasOverwritten(ref, rec, st, observed, push) {
 		return false, nil
 	}
 	target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, push.Digest)
@@ -46,7 +46,7 @@ func (p *Publisher) PublishOverwritten(
 		return p.Propose(ctx, ref, rec, target, here.Found, "", push.At, actor)
 	})
 	if err != nil {
-		return false, p.leaveUnderRollout(ref, rec, ours, err)
+		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}
 	p.Logger.Info("published a push that a delivery had overwritten",
 		"ref", ref.String(), "digest", push.Digest, "revision", got.GetRevision())
@@ -56,20 +56,20 @@ func (p *Publisher) PublishOverwritten(
 }
 
 // Overwritten reports whether PublishOverwritten has something to publish. It makes no request.
-func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string) bool {
-	return p.wasOverwritten(ref, rec, st, ours, p.Refs.LastPush(ref))
+func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
+	return p.wasOverwritten(ref, rec, st, observed, p.Refs.LastPush(ref))
 }
 
 // wasOverwritten reports whether a delivery replaced a push that came in between, and that nothing else has
 // published. The push must be newer than the state with which the delivery began.
 func (p *Publisher) wasOverwritten(
-	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, ours string, push refs.Push,
+	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string, push refs.Push,
 ) bool {
 	digest, at := push.Digest, push.At
 	switch {
-	case !p.Config.Headquarters(), rec == nil, digest == "", digest == ours:
+	case !p.Config.Headquarters(), rec == nil, digest == "", digest == observed:
 		return false
-	case ours != catalog.TagDigest(rec), st.Base != ours, st.BaseRevision == 0, !at.After(st.At):
+	case observed != catalog.TagDigest(rec), st.Base != observed, st.BaseRevision == 0, !at.After(st.At):
 		return false
 	case digest == rec.GetTarget().GetDigest(), slices.Contains(rec.GetHistory(), digest):
 		return false
@@ -77,5 +77,5 @@ func (p *Publisher) wasOverwritten(
 		return false
 	}
 	// If the push is still expected, it was not overwritten.
-	return !p.Announced.Expects(queue.KeyOf(ref), ours)
+	return !p.Announced.Expects(queue.KeyOf(ref), observed)
 }

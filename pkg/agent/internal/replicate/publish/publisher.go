@@ -39,7 +39,7 @@ type History interface {
 // Deliverer restores tags and referrers that the registry lacks. *deliver.Deliverer implements it.
 type Deliverer interface {
 	CheckTurn(context.Context, *catalogv1.Record) error
-	Deliver(ctx context.Context, rec *catalogv1.Record, ours string) error
+	Deliver(ctx context.Context, rec *catalogv1.Record, observed string) error
 }
 
 // Deps is what a Publisher needs.

@@ -194,8 +194,8 @@ func (p *Publisher) ReferrersOf(
 // it.
 func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
 	snap := p.Desired.Catalog()
-	raw, _ := snap.Get(ref)
-	return snap.ReferrersLeft(raw, target)
+	record, _ := snap.Get(ref)
+	return snap.ReferrersLeft(record, target)
 }
 
 // PublishReferrers adds referrers of the target to a record if this registry has them and the record does

@@ -13,11 +13,11 @@ import (
 // manifestDeleted handles a manifest that the registry no longer has. Images that contain it, and whose tag
 // is still there, are delivered again.
 func (p *Publisher) manifestDeleted(ctx context.Context, repo, digest string) error {
-	if held, err := p.Store.Marked(repo, store.Held, digest); err != nil || !held {
+	if held, err := p.Store.Marked(repo, store.HasManifest, digest); err != nil || !held {
 		return err
 	}
-	for raw := range p.Desired.Catalog().Repository(repo) {
-		rec := p.Desired.Project(raw)
+	for record := range p.Desired.Catalog().Repository(repo) {
+		rec := p.Desired.Project(record)
 		ref, target := catalog.RefOf(rec), rec.GetTarget()
 		if rec.GetDeleted() || catalog.Optional(rec) || target.GetDigest() == digest {
 			continue

@@ -19,42 +19,42 @@ import (
 
 // PublishPush publishes the digest that the tag of a ref showed at a time. Until that succeeds, the push counts
 // as unpublished.
-func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, ours string, seen time.Time) error {
-	pushed := p.Refs.LastPush(ref).TimeOf(ours)
-	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: ours, At: pushed})
-	_, err := p.Publish(ctx, ref, ours, rec, p.ActorOf(ref, ours), seen)
+func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seen time.Time) error {
+	pushed := p.Refs.LastPush(ref).TimeOf(observed)
+	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: observed, At: pushed})
+	_, err := p.Publish(ctx, ref, observed, rec, p.ActorOf(ref, observed), seen)
 	if err == nil && pushed.IsZero() {
 		p.pushMissed()
 	}
-	return p.endAttempt(ref, rec, ours, err)
+	return p.endAttempt(ref, rec, observed, err)
 }
 
 // endAttempt ends an attempt to publish a change of a tag, which has the error err.
-func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, ours string, err error) error {
-	if err = p.leaveUnderRollout(ref, rec, ours, err); err == nil {
-		p.Refs.EndPublish(ref, ours)
+func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, observed string, err error) error {
+	if err = p.leaveUnderRollout(ref, rec, observed, err); err == nil {
+		p.Refs.EndPublish(ref, observed)
 	}
 	return err
 }
 
 // leaveUnderRollout handles the error of a publish that a rollout prevents: the registry is left as it was
 // changed, and the change is published when the rollout has ended. It returns other errors unchanged.
-func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ours string, err error) error {
+func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, observed string, err error) error {
 	if !errors.Is(err, catalog.ErrUnderRollout) {
 		return err
 	}
 	what := "pushed here"
-	if ours == "" {
+	if observed == "" {
 		what = "deleted here"
 	}
 	why := fmt.Sprintf("%s; it is published when the rollout has ended: %v", what, err)
 	p.Events.Warning("UnderRollout", ref.String(), why)
-	w := &refs.Wait{For: queue.RolloutEnd, Revision: rec.GetRevision(), Shows: ours, Reason: why, Cause: causes.UnderRollout(what)}
+	w := &refs.Wait{For: queue.RolloutEnd, Revision: rec.GetRevision(), Shows: observed, Reason: why, Cause: causes.UnderRollout(what)}
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
 		w.After = time.Second
 	}
 	p.Refs.Await(ref, w) // before the push ends, so that no report shows the ref as synced
-	p.Refs.EndPublish(ref, ours)
+	p.Refs.EndPublish(ref, observed)
 	return w
 }
 

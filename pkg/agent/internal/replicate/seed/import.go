@@ -54,10 +54,10 @@ func (s *Service) ImportSeed(stream importStream) error {
 	}()
 	for _, n := range needs {
 		// An import takes hours, so the record may have changed.
-		if n.raw, _ = s.Desired.Record(catalog.RefOf(n.raw)); n.raw == nil || !s.lacksHere(n.raw) {
+		if n.record, _ = s.Desired.Record(catalog.RefOf(n.record)); n.record == nil || !s.lacksHere(n.record) {
 			continue
 		}
-		for _, t := range targets(s.Node.Catalog(), n.raw) {
+		for _, t := range targets(s.Node.Catalog(), n.record) {
 			if err := im.putImage(ctx, n, t); err != nil {
 				return err
 			}
@@ -79,14 +79,14 @@ type session struct {
 
 // putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
 func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
-	ref, blobs := catalog.RefOf(n.raw), map[string]*catalogv1.Descriptor{}
+	ref, blobs := catalog.RefOf(n.record), map[string]*catalogv1.Descriptor{}
 	for _, root := range roots(t) {
-		p, _ := im.partsOf(ctx, n.raw, root, n.lacking) // the list of what is left names the error
+		p, _ := im.partsOf(ctx, n.record, root, n.lacking) // the list of what is left names the error
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
 			blobs[b.GetDigest()] = b
 		}
 	}
-	repo, err := im.place(ctx, n.raw, t.Descriptor.GetDigest())
+	repo, err := im.location(ctx, n.record, t.Descriptor.GetDigest())
 	if err != nil {
 		return im.refused(ctx, ref, nil, err)
 	}
@@ -131,13 +131,13 @@ func (im *session) hold(ctx context.Context, ref catalog.Ref, digest string, blo
 	}
 }
 
-// place returns the repository into which a delivery puts the content of an image.
-func (im *session) place(ctx context.Context, raw *catalogv1.Record, digest string) (string, error) {
-	frozen, _ := im.Desired.Frozen(raw)
-	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(raw, im.Config.Group)) {
-		return im.Registry.PlaceAhead(ctx, raw.GetRepository(), digest)
+// location returns the repository into which a delivery puts the content of an image.
+func (im *session) location(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
+	frozen, _ := im.Desired.Frozen(record)
+	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(record, im.Config.Group)) {
+		return im.Registry.LocationAhead(ctx, record.GetRepository(), digest)
 	}
-	return raw.GetRepository(), nil
+	return record.GetRepository(), nil
 }
 
 // putBlob reports whether the disk has a blob, and the repository has it now. An error ends the import.

@@ -34,7 +34,7 @@ const healthBatch = 1000
 // need is a record, and the values of subscribe.platforms at the sites that lack it and at those that have it. Each
 // value is joined by spaces.
 type need struct {
-	raw          *catalogv1.Record
+	record       *catalogv1.Record
 	lacking, has []string
 }
 
@@ -96,8 +96,8 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	for repo := range snap.Repositories("**") {
 		for ref, revision := range snap.Refs(repo) {
 			if s.awaits(ref, revision) {
-				if raw, _ := snap.Get(ref); s.lacksHere(raw) {
-					needs = append(needs, need{raw: raw, lacking: platforms})
+				if record, _ := snap.Get(ref); s.lacksHere(record) {
+					needs = append(needs, need{record: record, lacking: platforms})
 				}
 			}
 		}
@@ -116,10 +116,10 @@ func (s *Service) awaits(ref catalog.Ref, revision uint64) bool {
 	return true
 }
 
-func (s *Service) lacksHere(raw *catalogv1.Record) bool {
-	ref := catalog.RefOf(raw)
-	return s.awaits(ref, raw.GetRevision()) && !s.Desired.MayLack(s.Config.Site, raw) && s.Desired.Keeps(ref) &&
-		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(raw) == nil
+func (s *Service) lacksHere(record *catalogv1.Record) bool {
+	ref := catalog.RefOf(record)
+	return s.awaits(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
+		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(record) == nil
 }
 
 // needsBelow returns the records that a site of a group has, or that a site of it or below it lacks, the newest first.
@@ -137,17 +137,17 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	}
 	for batch := range batches(snap, subscribed) {
 		names := make([]catalog.Ref, len(batch))
-		for i, raw := range batch {
-			names[i] = catalog.RefOf(raw)
+		for i, record := range batch {
+			names[i] = catalog.RefOf(record)
 		}
 		view := s.Node.Health(names...)
-		for i, raw := range batch {
-			n := need{raw: raw}
+		for i, record := range batch {
+			n := need{record: record}
 			for _, h := range view.Sites {
 				if h.GetRegistryType() == "none" || !grouppath.Within(h.GetGroup(), group) {
 					continue
 				}
-				switch states.Of(s.SiteRef(view, h, names[i], raw)) {
+				switch states.Of(s.SiteRef(view, h, names[i], record)) {
 				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted: // the first includes grants, keep and tag filters
 				case states.Delivered, states.Held:
 					if h.GetGroup() == group { // what a group below has would still cross the link
@@ -210,15 +210,15 @@ func with(values, platforms []string) []string {
 }
 
 func newestFirst(needs []need) []need {
-	slices.SortStableFunc(needs, func(a, b need) int { return catalog.CompareAge(a.raw, b.raw) })
+	slices.SortStableFunc(needs, func(a, b need) int { return catalog.CompareAge(a.record, b.record) })
 	return needs
 }
 
 // targets returns the images of a record that sites fetch: also staged ones, but none that has expired or was purged.
-func targets(snap *catalog.Snapshot, raw *catalogv1.Record) []catalog.Target {
-	return slices.DeleteFunc(catalog.Content(raw), func(t catalog.Target) bool {
+func targets(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
+	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
-		return catalog.Optional(raw) || digest == catalog.ExpiredBase(raw) || snap.Purged(raw.GetRepository(), digest)
+		return catalog.Optional(record) || digest == catalog.ExpiredBase(record) || snap.Purged(record.GetRepository(), digest)
 	})
 }
 
@@ -231,11 +231,11 @@ func roots(t catalog.Target) []*catalogv1.Descriptor {
 type parts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
 // partsOf returns the parts under a root that sites with some values of subscribe.platforms need.
-func (s *Service) partsOf(ctx context.Context, raw *catalogv1.Record, root *catalogv1.Descriptor, platforms []string) (parts, error) {
+func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, root *catalogv1.Descriptor, platforms []string) (parts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		m, err := s.Content.Local.ReadManifest(ctx, raw.GetRepository(), digest)
+		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
 		if err != nil {
-			req := transfer.Request{Repository: raw.GetRepository(), Tag: raw.GetTag(), Revision: raw.GetRevision(), Root: root.GetDigest()}
+			req := transfer.Request{Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision(), Root: root.GetDigest()}
 			m, err = s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
 		}
 		return registry.Manifest(m), err
@@ -275,9 +275,9 @@ type lister struct {
 
 // leaveOutDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
 func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
-	for _, t := range targets(l.snap, n.raw) {
+	for _, t := range targets(l.snap, n.record) {
 		for _, root := range roots(t) {
-			p, _ := l.partsOf(ctx, n.raw, root, n.has)
+			p, _ := l.partsOf(ctx, n.record, root, n.has)
 			for _, b := range p.blobs {
 				l.listed[b.GetDigest()] = true
 			}
@@ -287,7 +287,7 @@ func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
 
 // list sends the images of a record that is lacking.
 func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedResponse) error) error {
-	ref, images := catalog.RefOf(n.raw), targets(l.snap, n.raw)
+	ref, images := catalog.RefOf(n.record), targets(l.snap, n.record)
 	if len(n.lacking) == 0 || len(images) == 0 || l.denied[ref.Repository] {
 		return nil
 	}
@@ -299,8 +299,8 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 	}
 	for _, t := range images {
 		for _, root := range roots(t) {
-			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: root, Tagged: root.GetDigest() == catalog.ShownBy(n.raw, l.group)}
-			if p, err := l.partsOf(ctx, n.raw, root, n.lacking); err != nil {
+			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: root, Tagged: root.GetDigest() == catalog.ShownBy(n.record, l.group)}
+			if p, err := l.partsOf(ctx, n.record, root, n.lacking); err != nil {
 				image.Problem = "its manifests can't be read: " + wording.Error(err)
 			} else {
 				image.Manifests, image.Blobs = p.manifests, l.unlisted(p)

@@ -57,8 +57,8 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	if err := s.needRegistry(); err != nil {
 		return err
 	}
-	raw, _ := s.Desired.Record(ref)
-	if raw == nil || catalog.Tombstone(raw) || !s.Content.Local.IsUnder(ctx, raw, req.GetDigest()) {
+	record, _ := s.Desired.Record(ref)
+	if record == nil || catalog.Tombstone(record) || !s.Content.Local.IsUnder(ctx, record, req.GetDigest()) {
 		return status.Errorf(codes.NotFound, "%s does not know it as a part of %s", s.Config.Site, ref)
 	}
 	if req.GetManifest() {

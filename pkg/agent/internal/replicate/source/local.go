@@ -32,7 +32,7 @@ type Local struct {
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
-		held := l.Registry.PlaceOf(req.Repository, req.Root) != req.Repository
+		held := l.Registry.LocationOf(req.Repository, req.Root) != req.Repository
 		if has, herr := l.Store.MayHold(req.Repository, req.Digest); herr == nil && has || held {
 			m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
 		}
@@ -71,7 +71,7 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	if err := l.keepManifest(m); err != nil {
 		return m, err
 	}
-	if err := l.Store.MarkManifests(repo, store.Held, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
+	if err := l.Store.MarkManifests(repo, store.HasManifest, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
 		return m, err
 	}
 	return m, nil
@@ -93,8 +93,8 @@ func (l *Local) HasWhole(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false
 	}
-	held, err := l.Store.Marked(p.GetRepository(), store.Held, p.GetRoot())
-	return err == nil && held || l.Registry.PlaceOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
+	held, err := l.Store.Marked(p.GetRepository(), store.HasManifest, p.GetRoot())
+	return err == nil && held || l.Registry.LocationOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
 }
 
 // IsIndexed reports whether this site knows that a repository of its registry has a manifest.

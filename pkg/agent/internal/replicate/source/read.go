@@ -29,7 +29,7 @@ func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv
 			}
 		}()
 		if m, err := l.Store.Manifest(digest); err == nil {
-			if has, err := l.Store.Marked(repo, store.Held, digest); err == nil && has {
+			if has, err := l.Store.Marked(repo, store.HasManifest, digest); err == nil && has {
 				return registry.Manifest(m), nil
 			}
 		}
@@ -100,7 +100,7 @@ func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) e
 	for _, m := range c.Manifests {
 		digests = append(digests, m.Digest)
 	}
-	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.Held, digests...))
+	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.HasManifest, digests...))
 }
 
 // ReadToPublish is ReadClosure for content that is about to be published. It also refuses manifests that name

@@ -69,7 +69,7 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 
 // offerWindow turns the error for a blob that does not fit into the spool into a *TooLargeError.
 func (x *Sites) offerWindow(req transfer.Request, err error) error {
-	if !transfer.NoPlace(err) {
+	if !transfer.SpoolTooSmall(err) {
 		return err
 	}
 	return &TooLargeError{Err: err, Window: &window{sites: x, req: req, sent: map[string]int64{}}}

@@ -163,11 +163,11 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 	if !s.busy[repo] && !s.Changes.lately(repo) {
 		return
 	}
-	for raw := range s.Desired.Catalog().Repository(repo) {
-		ref := catalog.RefOf(raw)
+	for record := range s.Desired.Catalog().Repository(repo) {
+		ref := catalog.RefOf(record)
 		why, requests := queue.Swept, 1
-		if !raw.GetDeleted() && !catalog.Optional(raw) && s.hasTurn(ref) {
-			if s.probeReferrersAPI(ctx, raw); s.referrersAPI {
+		if !record.GetDeleted() && !catalog.Optional(record) && s.hasTurn(ref) {
+			if s.probeReferrersAPI(ctx, record); s.referrersAPI {
 				why, requests = queue.SweptWhole, wholeCost
 			}
 		}

@@ -31,18 +31,18 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest, live *catalogv1.Record
 	group, images := v.config.Group, map[string]*catalogv1.Record{}
 	byRollout := map[string]map[string]bool{}
-	for raw := range snap.Releases(repo) {
-		digest := catalog.ShownBy(raw, group)
-		if digest == "" || catalog.Expired(raw) || !v.KeepsIn(snap, catalog.RefOf(raw)) {
+	for record := range snap.Releases(repo) {
+		digest := catalog.ShownBy(record, group)
+		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
-		if other := images[digest]; other == nil || catalog.CompareAge(raw, other) < 0 {
-			images[digest] = raw
+		if other := images[digest]; other == nil || catalog.CompareAge(record, other) < 0 {
+			images[digest] = record
 		}
-		if newest == nil || catalog.CompareAge(raw, newest) < 0 {
-			newest = raw
+		if newest == nil || catalog.CompareAge(record, newest) < 0 {
+			newest = record
 		}
-		id, _ := lastRollout(raw, group)
+		id, _ := lastRollout(record, group)
 		if id == "" {
 			continue
 		}
@@ -50,8 +50,8 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 			byRollout[id] = map[string]bool{}
 		}
 		byRollout[id][digest] = true
-		if live == nil || releasedLater(raw, live, group) {
-			live = raw
+		if live == nil || releasedLater(record, live, group) {
+			live = record
 		}
 	}
 	id, _ := lastRollout(live, group)
@@ -62,11 +62,11 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 
 // lastRollout returns the rollout that gave a group the image of a record, or "". The rank is 2 while the record has
 // its release, and 1 once that has become the base.
-func lastRollout(raw *catalogv1.Record, group string) (id string, rank int) {
-	if id := ReleaseFor(raw, group).GetRollout(); id != "" {
+func lastRollout(record *catalogv1.Record, group string) (id string, rank int) {
+	if id := ReleaseFor(record, group).GetRollout(); id != "" {
 		return id, 2
 	}
-	if id := ChangedBy(raw); id != "" {
+	if id := ChangedBy(record); id != "" {
 		return id, 1
 	}
 	return "", 0

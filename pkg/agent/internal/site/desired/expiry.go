@@ -13,19 +13,19 @@ func (v *View) MayLack(site string, rec *catalogv1.Record) bool {
 }
 
 // Lasts reports whether a record must not expire. Only headquarters knows that.
-func (v *View) Lasts(raw *catalogv1.Record) bool {
+func (v *View) Lasts(record *catalogv1.Record) bool {
 	snap := v.Catalog()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.expiryOf != snap {
 		v.expiryOf, v.expiry = snap, snap.Expiry()
 	}
-	return v.expiry.Lasts(raw)
+	return v.expiry.Lasts(record)
 }
 
 // Rests reports whether this registry has deleted the tag of a record, and nothing is left to do about it.
 func (v *View) Rests(ref catalog.Ref) bool {
 	snap := v.Catalog()
-	raw, _ := snap.Get(ref)
-	return snap.Lapsed(ref, v.config.Site) && !v.Lasts(raw)
+	record, _ := snap.Get(ref)
+	return snap.Lapsed(ref, v.config.Site) && !v.Lasts(record)
 }

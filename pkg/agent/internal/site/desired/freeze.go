@@ -16,20 +16,20 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
-// PastFreezes returns the image to which a frozen tag that shows ours goes back, since a person had frozen groups follow a
+// PastFreezes returns the image to which a frozen tag that shows the observed digest goes back, since a person had frozen groups follow a
 // rollback; "" if the tag is removed. Without back, it stays as it is. All freezes that keep the tag must agree.
-func (v *View) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
+func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
 	now := time.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
 		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		return by == nil
 	})
-	return pastFreezes(freezes, catalog.RefOf(rec), v.config.Group, ours)
+	return pastFreezes(freezes, catalog.RefOf(rec), v.config.Group, observed)
 }
 
 // pastFreezes follows one rollback after the other: the image from before may have been rolled back, too.
-func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, ours string) (before string, back bool) {
-	for seen := []string{ours}; ; seen = append(seen, before) {
+func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
+	for seen := []string{observed}; ; seen = append(seen, before) {
 		next := ""
 		for i, f := range freezes {
 			to, ok := catalog.ReturnsTo(f, ref, group, seen[len(seen)-1])

@@ -16,21 +16,21 @@ import (
 // the put of one manifest.
 
 // Project returns a record as this site's group should show it.
-func (v *View) Project(raw *catalogv1.Record) *catalogv1.Record {
-	return catalog.Project(raw, v.config.Group)
+func (v *View) Project(record *catalogv1.Record) *catalogv1.Record {
+	return catalog.Project(record, v.config.Group)
 }
 
 // Record returns the record of a ref as the catalog has it, and as this site's group should show it; nil:
 // there is none.
-func (v *View) Record(ref catalog.Ref) (raw, rec *catalogv1.Record) {
-	raw, ok := v.Catalog().Get(ref)
+func (v *View) Record(ref catalog.Ref) (record, rec *catalogv1.Record) {
+	record, ok := v.Catalog().Get(ref)
 	if !ok {
 		if missed := v.missed.Load(); missed != nil {
-			raw = (*missed)[ref]
+			record = (*missed)[ref]
 		}
-		return raw, raw
+		return record, record
 	}
-	return raw, v.Project(raw)
+	return record, v.Project(record)
 }
 
 // SetMissed sets the tombstones that the catalog has pruned before this site applied them. Record returns them for refs
@@ -55,8 +55,8 @@ func Roots(rec *catalogv1.Record) []*catalogv1.Descriptor {
 }
 
 // ReleaseFor returns the release of a record that applies to a group; nil: none does.
-func ReleaseFor(raw *catalogv1.Record, group string) *catalogv1.Release {
-	for _, r := range slices.Backward(raw.GetReleases()) {
+func ReleaseFor(record *catalogv1.Record, group string) *catalogv1.Release {
+	for _, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
 			return r
 		}
@@ -65,18 +65,18 @@ func ReleaseFor(raw *catalogv1.Record, group string) *catalogv1.Release {
 }
 
 // Released reports whether this site's group shows an image of a record, or does so again after a rollback.
-func (v *View) Released(raw *catalogv1.Record, digest string) bool {
-	return catalog.TagDigest(raw) == digest || slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool {
+func (v *View) Released(record *catalogv1.Record, digest string) bool {
+	return catalog.TagDigest(record) == digest || slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool {
 		return r.GetTarget().GetDigest() == digest && slices.Contains(r.GetGroups(), v.config.Group)
 	})
 }
 
 // HeldReason returns why a group does not show the newest release of a record yet; empty: it does.
-func HeldReason(raw, rec *catalogv1.Record) string {
-	if len(raw.GetReleases()) == 0 {
+func HeldReason(record, rec *catalogv1.Record) string {
+	if len(record.GetReleases()) == 0 {
 		return ""
 	}
-	switch newest := raw.GetReleases()[len(raw.GetReleases())-1]; {
+	switch newest := record.GetReleases()[len(record.GetReleases())-1]; {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(rec):
 		return ""
 	case newest.GetRollout() == "":
@@ -89,11 +89,11 @@ func HeldReason(raw, rec *catalogv1.Record) string {
 // RolloutOf returns the rollout that moves a group's tag from the digest that it shows; empty: none does.
 // Forward that is the rollout whose release applies to the group. On the way back it is the newest one that
 // moved the tag to that digest and no longer includes the group.
-func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back bool) {
-	if r := ReleaseFor(raw, group); r.GetTarget() != nil && r.GetRollout() != "" && r.GetTarget().GetDigest() != ours {
+func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, back bool) {
+	if r := ReleaseFor(record, group); r.GetTarget() != nil && r.GetRollout() != "" && r.GetTarget().GetDigest() != observed {
 		return r.GetRollout(), false
 	}
-	rollout = WithdrawnBy(raw, group, ours)
+	rollout = WithdrawnBy(record, group, observed)
 	return rollout, rollout != ""
 }
 
@@ -101,9 +101,9 @@ func RolloutOf(raw *catalogv1.Record, group, ours string) (rollout string, back 
 func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher(rec.GetPublishedBy()) }
 
 // WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
-func WithdrawnBy(raw *catalogv1.Record, group, ours string) string {
-	for _, r := range slices.Backward(above(raw, group)) {
-		if r.GetRollout() != "" && ours != "" && r.GetTarget().GetDigest() == ours && !slices.Contains(r.GetGroups(), group) {
+func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
+	for _, r := range slices.Backward(above(record, group)) {
+		if r.GetRollout() != "" && observed != "" && r.GetTarget().GetDigest() == observed && !slices.Contains(r.GetGroups(), group) {
 			return r.GetRollout()
 		}
 	}
@@ -126,13 +126,13 @@ func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 
 // above returns the releases above the one that applies to a group. What lies below it was replaced, by a push for
 // example, and not withdrawn.
-func above(raw *catalogv1.Record, group string) []*catalogv1.Release {
-	for i, r := range slices.Backward(raw.GetReleases()) {
+func above(record *catalogv1.Record, group string) []*catalogv1.Release {
+	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
-			return raw.GetReleases()[i+1:]
+			return record.GetReleases()[i+1:]
 		}
 	}
-	return raw.GetReleases()
+	return record.GetReleases()
 }
 
 // IsWithdrawn reports whether a record has a release of a rollout that does not include a group.
@@ -148,8 +148,8 @@ func (v *View) UndoUntil(rec *catalogv1.Record) time.Time {
 }
 
 // HoldsContent reports whether a site holds the content of a record, whatever its tag shows.
-func HoldsContent(raw *catalogv1.Record) bool {
-	return len(raw.GetReleases()) > 0 || catalog.IsPin(raw)
+func HoldsContent(record *catalogv1.Record) bool {
+	return len(record.GetReleases()) > 0 || catalog.IsPin(record)
 }
 
 // HasContent reports whether a digest is a target of a record, for any group.

@@ -15,7 +15,7 @@ func TestRolloutOf(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		releases []*catalogv1.Release
-		ours     string
+		observed string
 		rollout  string
 		back     bool
 	}{
@@ -28,7 +28,7 @@ func TestRolloutOf(t *testing.T) {
 		"nothing here":     {[]*catalogv1.Release{release("B", "r1", "hq/sz")}, "", "", false},
 	} {
 		rec := &catalogv1.Record{Target: &catalogv1.Descriptor{Digest: "A"}, Releases: tt.releases}
-		rollout, back := RolloutOf(rec, "hq", tt.ours)
+		rollout, back := RolloutOf(rec, "hq", tt.observed)
 		if rollout != tt.rollout || back != tt.back {
 			t.Errorf("%s: %q, back %v", name, rollout, back)
 		}

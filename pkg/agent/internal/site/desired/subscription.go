@@ -75,18 +75,18 @@ func (v *View) findLoss(snap *catalog.Snapshot) *Loss {
 	repositories := 0
 	for repo := range snap.Repositories("**") {
 		var shown []*catalogv1.Record
-		for raw := range snap.Releases(repo) {
-			if catalog.ShownBy(raw, group) != "" && before.Has(catalog.RefOf(raw)) {
-				shown = append(shown, raw)
+		for record := range snap.Releases(repo) {
+			if catalog.ShownBy(record, group) != "" && before.Has(catalog.RefOf(record)) {
+				shown = append(shown, record)
 			}
 		}
 		if len(shown) == 0 {
 			continue
 		}
-		stays := func(raw *catalogv1.Record) bool { return after.Has(catalog.RefOf(raw)) }
-		for _, raw := range liveTags(shown, group) {
-			if blind || !stays(raw) {
-				return &Loss{Group: group, Live: catalog.RefOf(raw), Perhaps: stays(raw)}
+		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
+		for _, record := range liveTags(shown, group) {
+			if blind || !stays(record) {
+				return &Loss{Group: group, Live: catalog.RefOf(record), Perhaps: stays(record)}
 			}
 		}
 		if repositories++; !slices.ContainsFunc(shown, stays) {
@@ -110,10 +110,10 @@ func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*c
 			if repo < last.Repository {
 				continue
 			}
-			for raw := range snap.Repository(repo) {
-				ref := catalog.RefOf(raw)
-				if ref.Compare(last) > 0 && !catalog.Tombstone(raw) && catalog.ShownBy(raw, v.config.Group) != "" &&
-					before.Has(ref) && !after.Has(ref) && !yield(raw) {
+			for record := range snap.Repository(repo) {
+				ref := catalog.RefOf(record)
+				if ref.Compare(last) > 0 && !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != "" &&
+					before.Has(ref) && !after.Has(ref) && !yield(record) {
 					return
 				}
 			}
@@ -135,18 +135,18 @@ func (v *View) keptBeforeAndAfter(snap *catalog.Snapshot) (before, after *catalo
 // liveTags returns those records of a repository that the last rollout moved, and the moving tags of earlier ones.
 func liveTags(shown []*catalogv1.Record, group string) (live []*catalogv1.Record) {
 	var latest *catalogv1.Record
-	for _, raw := range shown {
-		if id, _ := lastRollout(raw, group); id != "" && !catalog.Expired(raw) {
-			if live = append(live, raw); latest == nil || releasedLater(raw, latest, group) {
-				latest = raw
+	for _, record := range shown {
+		if id, _ := lastRollout(record, group); id != "" && !catalog.Expired(record) {
+			if live = append(live, record); latest == nil || releasedLater(record, latest, group) {
+				latest = record
 			}
 		}
 	}
 	last, _ := lastRollout(latest, group)
-	return slices.DeleteFunc(live, func(raw *catalogv1.Record) bool {
-		id, _ := lastRollout(raw, group)
-		other := func(t catalog.Target) bool { return t.Descriptor.GetDigest() != catalog.ShownBy(raw, group) }
-		return id != last && len(raw.GetHistory()) == 0 && !slices.ContainsFunc(catalog.Content(raw), other)
+	return slices.DeleteFunc(live, func(record *catalogv1.Record) bool {
+		id, _ := lastRollout(record, group)
+		other := func(t catalog.Target) bool { return t.Descriptor.GetDigest() != catalog.ShownBy(record, group) }
+		return id != last && len(record.GetHistory()) == 0 && !slices.ContainsFunc(catalog.Content(record), other)
 	})
 }
 

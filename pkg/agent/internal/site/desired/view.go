@@ -116,16 +116,16 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 // KeptSince reports whether a group that keeps a record now has certainly kept it at an earlier revision, too. A site
 // that has come only so far does not report a tag that it leaves out. Each tag that has moved or gone since may have
 // taken a place before it.
-func (v *View) KeptSince(group string, raw *catalogv1.Record, revision uint64) bool {
+func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
 	keep, rule := v.keepOf(snap, group)
-	if keep == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(raw) || catalog.IsPin(raw) {
+	if keep == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
 		return true
 	}
-	image, changed := cmp.Or(catalog.SignedDigest(raw.GetTag()), catalog.ShownBy(raw, group)), 0
-	selects := tagfilter.For(rule.GetTags(), raw.GetRepository())
+	image, changed := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group)), 0
+	selects := tagfilter.For(rule.GetTags(), record.GetRepository())
 	var shown []*catalogv1.Record
-	for rec := range snap.Repository(raw.GetRepository()) {
+	for rec := range snap.Repository(record.GetRepository()) {
 		gone := catalog.Tombstone(rec) || catalog.Expired(rec)
 		switch {
 		case !catalog.IsRelease(rec.GetTag()) || selects != nil && !selects(rec.GetTag()):

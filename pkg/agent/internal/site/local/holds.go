@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A hold is a tag that keeps an image from garbage collection. Its place is registry.HeldRepository, where it is called
+// A hold is a tag that keeps an image from garbage collection. Its location is registry.HeldRepository, where it is called
 // private, or else the image's own repository. While it moves, it is in both.
 
 // Prefixes of the keys in the store for the holds of this site. The repository, "@" and the digest follow.
@@ -39,12 +39,12 @@ func HoldTag(digest string) string {
 	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:12]
 }
 
-// HoldRef returns the tag of a hold in a place. A private one is the digest, a dot, and a hash of the repository.
-func HoldRef(place, repo, digest string) catalog.Ref {
-	if place == repo {
+// HoldRef returns the tag of a hold in a location. A private one is the digest, a dot, and a hash of the repository.
+func HoldRef(location, repo, digest string) catalog.Ref {
+	if location == repo {
 		return catalog.Ref{Repository: repo, Tag: HoldTag(digest)}
 	}
-	return catalog.Ref{Repository: place, Tag: digests.Hex(digest) + "." + digests.Hex(registry.DigestOf([]byte(repo)))[:12]}
+	return catalog.Ref{Repository: location, Tag: digests.Hex(digest) + "." + digests.Hex(registry.DigestOf([]byte(repo)))[:12]}
 }
 
 // HeldDigest returns the digest that a private hold names; "" for other tags.
@@ -55,16 +55,16 @@ func HeldDigest(tag string) string {
 	return ""
 }
 
-func holdKey(place, repo, digest string) string {
-	if place == repo {
+func holdKey(location, repo, digest string) string {
+	if location == repo {
 		return holdKeys + repo + "@" + digest
 	}
 	return privateKeys + repo + "@" + digest
 }
 
-// holdState returns what the store has of a hold in a place; "" if there is none.
-func (r *Registry) holdState(place, repo, digest string) (HoldState, error) {
-	value, err := r.Store.Value(holdKey(place, repo, digest))
+// holdState returns what the store has of a hold in a location; "" if there is none.
+func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
+	value, err := r.Store.Value(holdKey(location, repo, digest))
 	if errors.Is(err, store.ErrNotFound) {
 		return "", nil
 	}
@@ -97,13 +97,13 @@ func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 
 // PutHold puts the hold of a manifest that its repository has with everything under it.
 func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.Manifest) error {
-	place, err := r.PlaceFor(ctx, repo, digest)
+	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil {
 		return err
 	}
-	if place != repo {
-		if r.PlaceOf(repo, digest) == place {
-			if now, err := r.Observe(ctx, HoldRef(place, repo, digest)); err != nil || now == digest {
+	if location != repo {
+		if r.LocationOf(repo, digest) == location {
+			if now, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || now == digest {
 				return err
 			}
 		}
@@ -115,68 +115,68 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 }
 
 // BeginHold stores a hold before anything is put for it, so that nothing is left behind after a crash.
-func (r *Registry) BeginHold(place, repo, digest string) error {
+func (r *Registry) BeginHold(location, repo, digest string) error {
 	value := HoldBegun
-	if place == repo {
+	if location == repo {
 		value = HoldState(time.Now().UTC().Format(time.RFC3339))
-	} else if state, err := r.holdState(place, repo, digest); state != "" || err != nil {
+	} else if state, err := r.holdState(location, repo, digest); state != "" || err != nil {
 		return err
 	}
-	return r.setHoldState(place, repo, digest, value)
+	return r.setHoldState(location, repo, digest, value)
 }
 
-// TagHold puts the hold of a manifest in a place that has everything under it.
-func (r *Registry) TagHold(ctx context.Context, place, repo, digest string, m registry.Manifest) error {
-	if place != repo {
+// TagHold puts the hold of a manifest in a location that has everything under it.
+func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m registry.Manifest) error {
+	if location != repo {
 		if err := r.private.tags.Lock(ctx); err != nil {
 			return err
 		}
 		defer r.private.tags.Unlock()
 		r.private.puts++
 	}
-	if err := r.BeginHold(place, repo, digest); err != nil {
+	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err
 	}
-	if err := r.PutManifest(ctx, place, HoldRef(place, repo, digest).Tag, m); err != nil {
+	if err := r.PutManifest(ctx, location, HoldRef(location, repo, digest).Tag, m); err != nil {
 		return fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
-	if place == repo {
+	if location == repo {
 		return nil
 	}
-	return r.setHoldState(place, repo, digest, HoldPut)
+	return r.setHoldState(location, repo, digest, HoldPut)
 }
 
-func (r *Registry) setHoldState(place, repo, digest string, state HoldState) error {
-	return r.Store.PutValue(holdKey(place, repo, digest), []byte(state))
+func (r *Registry) setHoldState(location, repo, digest string, state HoldState) error {
+	return r.Store.PutValue(holdKey(location, repo, digest), []byte(state))
 }
 
 // AdoptHold stores a private hold that the registry lists.
 func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
-	const place = registry.HeldRepository
-	shown, err := r.Observe(ctx, HoldRef(place, repo, digest))
+	const location = registry.HeldRepository
+	shown, err := r.Observe(ctx, HoldRef(location, repo, digest))
 	if err != nil {
 		return err
 	}
 	if shown != digest {
-		return r.BeginHold(place, repo, digest)
+		return r.BeginHold(location, repo, digest)
 	}
-	return r.setHoldState(place, repo, digest, HoldPut)
+	return r.setHoldState(location, repo, digest, HoldPut)
 }
 
 // LoseHold stores that the registry no longer has the tag of a hold. Parts of a private one may be left.
-func (r *Registry) LoseHold(place, repo, digest string) error {
-	if place == repo {
-		return r.Store.PutValue(holdKey(place, repo, digest), nil)
+func (r *Registry) LoseHold(location, repo, digest string) error {
+	if location == repo {
+		return r.Store.PutValue(holdKey(location, repo, digest), nil)
 	}
-	return r.setHoldState(place, repo, digest, HoldBegun)
+	return r.setHoldState(location, repo, digest, HoldBegun)
 }
 
 // NoteImmutableHold stores that a rule of the registry keeps a complete hold from being released.
-func (r *Registry) NoteImmutableHold(place, repo, digest string) error {
-	if has, err := r.HasHoldIn(place, repo, digest); !has {
+func (r *Registry) NoteImmutableHold(location, repo, digest string) error {
+	if has, err := r.HasHoldIn(location, repo, digest); !has {
 		return err
 	}
-	return r.setHoldState(place, repo, digest, HoldImmutable)
+	return r.setHoldState(location, repo, digest, HoldImmutable)
 }
 
 // Holds returns the private holds of this site, or the others, by "repository@digest".
@@ -199,8 +199,8 @@ func (r *Registry) HasHoldTag(ref catalog.Ref) bool {
 	return has
 }
 
-// PlaceOf returns the repository in which to look for an image that may be held.
-func (r *Registry) PlaceOf(repo, digest string) string {
+// LocationOf returns the repository in which to look for an image that may be held.
+func (r *Registry) LocationOf(repo, digest string) string {
 	if r != nil {
 		if has, _ := r.HasHoldIn(registry.HeldRepository, repo, digest); has {
 			return registry.HeldRepository
@@ -216,19 +216,19 @@ func (r *Registry) HasHold(repo, digest string) (bool, error) {
 	return own != "" || private != "", errors.Join(err, privateErr)
 }
 
-// HasHoldIn reports whether this site has put the hold of a digest in a place, as far as the store knows.
-func (r *Registry) HasHoldIn(place, repo, digest string) (bool, error) {
-	state, err := r.holdState(place, repo, digest)
+// HasHoldIn reports whether this site has put the hold of a digest in a location, as far as the store knows.
+func (r *Registry) HasHoldIn(location, repo, digest string) (bool, error) {
+	state, err := r.holdState(location, repo, digest)
 	return state != "" && state != HoldBegun, err
 }
 
-// HoldsAll reports whether a digest is held in a place with everything under it, as far as the store knows. A delivery
+// HoldsAll reports whether a digest is held in a location with everything under it, as far as the store knows. A delivery
 // puts the hold last.
-func (r *Registry) HoldsAll(place, repo, digest string) (bool, error) {
-	if held, err := r.HasHoldIn(place, repo, digest); !held {
+func (r *Registry) HoldsAll(location, repo, digest string) (bool, error) {
+	if held, err := r.HasHoldIn(location, repo, digest); !held {
 		return false, err
 	}
-	return r.Store.MayHold(place, digest)
+	return r.Store.MayHold(location, digest)
 }
 
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {

@@ -13,14 +13,14 @@ import (
 // HoldBlobs keeps the blobs that a repository has of an image from garbage collection. blobs has the sizes of all that
 // the image has. It does nothing if the registry allows no private holds, or is embedded: that one asks what is needed.
 func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map[string]int64) error {
-	const place = registry.HeldRepository
-	if r.Embedded != nil || r.PlaceOf(repo, digest) == place {
+	const location = registry.HeldRepository
+	if r.Embedded != nil || r.LocationOf(repo, digest) == location {
 		return nil
 	}
 	if allowed, err := r.allowsPrivate(ctx); !allowed {
 		return err
 	}
-	if err := r.BeginHold(place, repo, digest); err != nil {
+	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err
 	}
 	mounted, err := r.mountPresent(ctx, repo, blobs)
@@ -32,19 +32,19 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	}
 	defer r.private.tags.Unlock()
 	r.private.puts++
-	hold := HoldRef(place, repo, digest)
+	hold := HoldRef(location, repo, digest)
 	list := ownManifest(mounted, "io.fanout.hold", hold.Tag)
 	before, err := r.Observe(ctx, hold)
 	if err != nil || before == digest || before == list.Digest {
 		return err
 	}
-	if err := r.PutOwnManifest(ctx, place, hold.Tag, list); err != nil {
+	if err := r.PutOwnManifest(ctx, location, hold.Tag, list); err != nil {
 		return err
 	}
 	if before != "" {
-		_ = r.DeleteManifest(ctx, place, before) // else it is left to the garbage collection
+		_ = r.DeleteManifest(ctx, location, before) // else it is left to the garbage collection
 	}
-	return r.Store.AddSizedBlobs(place, mounted)
+	return r.Store.AddSizedBlobs(location, mounted)
 }
 
 // mountPresent makes registry.HeldRepository have those of some blobs that a repository has, and returns all that it has.
@@ -66,7 +66,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 
 // deleteBlobList deletes the manifest that HoldBlobs has put for an image, if its hold shows one.
 func (r *Registry) deleteBlobList(ctx context.Context, repo, digest string) error {
-	if r.PlaceOf(repo, digest) != repo {
+	if r.LocationOf(repo, digest) != repo {
 		return nil
 	}
 	list, err := r.Observe(ctx, HoldRef(registry.HeldRepository, repo, digest))

@@ -33,8 +33,8 @@ type privateHolds struct {
 	overQuota map[[2]string]error // by repository and digest: the holds that its quota has refused
 }
 
-// PlaceFor returns the repository into which the hold of an image goes.
-func (r *Registry) PlaceFor(ctx context.Context, repo, digest string) (string, error) {
+// LocationFor returns the repository into which the hold of an image goes.
+func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string, error) {
 	if r.WantsPrivate == nil {
 		return repo, nil
 	}
@@ -68,18 +68,18 @@ func NeverPrivate(err error) bool {
 		errors.Is(err, registry.ErrDenied) && errors.As(err, &e) && e.Operation() == registry.OpFindProject
 }
 
-// PlaceAhead is PlaceFor for an image that is delivered ahead of its tag. One that must stay private has no other place,
+// LocationAhead is LocationFor for an image that is delivered ahead of its tag. One that must stay private has no other location,
 // unless its repository has it already, or the registry is never private. It tries again at once what the registry has
 // refused.
-func (r *Registry) PlaceAhead(ctx context.Context, repo, digest string) (string, error) {
-	place, err := r.PlaceFor(ctx, repo, digest)
-	if err != nil || place != repo {
-		return place, err
+func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (string, error) {
+	location, err := r.LocationFor(ctx, repo, digest)
+	if err != nil || location != repo {
+		return location, err
 	}
 	if needs, err := r.needsPrivate(ctx, repo, digest); !needs || err != nil {
 		return repo, err
 	}
-	if r.PlaceOf(repo, digest) != repo {
+	if r.LocationOf(repo, digest) != repo {
 		return registry.HeldRepository, nil // it is there
 	}
 	if err = r.tryMount(ctx); NeverPrivate(err) {
@@ -123,7 +123,7 @@ func (r *Registry) OverQuota() (refusal error) {
 		repo, digest := image[0], image[1]
 		held, _ := r.HasHoldIn(repo, repo, digest)
 		needs, _ := r.NeedsPrivate(repo, digest)
-		if r.PlaceOf(repo, digest) != repo || !held && !needs {
+		if r.LocationOf(repo, digest) != repo || !held && !needs {
 			return true
 		}
 		refusal = err
@@ -172,7 +172,7 @@ func (r *Registry) remember(refusal error) {
 const maxOverQuota = 1000
 
 // noteRefusal reports whether the error of a private hold means that the registry refuses them. Then it gets none for a
-// while, except those that have no other place.
+// while, except those that have no other location.
 func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	var e *registry.Error
 	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || isTemporary(e) ||
@@ -201,56 +201,56 @@ func isTemporary(err error) bool {
 // holdPrivately puts the private hold of an image that its repository has, and returns what it consists of.
 func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	defer func() { r.noteRefusal(repo, digest, err) }()
-	const place = registry.HeldRepository
-	if err := r.BeginHold(place, repo, digest); err != nil {
+	const location = registry.HeldRepository
+	if err := r.BeginHold(location, repo, digest); err != nil {
 		return parts, err
 	}
-	if parts, err = r.copyImage(ctx, repo, place, digest); err != nil {
+	if parts, err = r.copyImage(ctx, repo, location, digest); err != nil {
 		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
 	m, err := r.reader(repo)(ctx, digest)
 	if err != nil {
 		return parts, err
 	}
-	return parts, r.TagHold(ctx, place, repo, digest, m)
+	return parts, r.TagHold(ctx, location, repo, digest, m)
 }
 
 // MoveHold replaces the hold in an image's repository by a private one, if it should be private. The old one goes only
 // after the registry has shown all of the new one.
 func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
-	place, err := r.PlaceFor(ctx, repo, digest)
-	if err != nil || place == repo {
+	location, err := r.LocationFor(ctx, repo, digest)
+	if err != nil || location == repo {
 		return err
 	}
-	state, err := r.holdState(place, repo, digest)
+	state, err := r.holdState(location, repo, digest)
 	if err != nil {
 		return err
 	}
 	if state != holdVerified {
 		parts, err := r.holdPrivately(ctx, repo, digest)
 		if err == nil {
-			err = r.verifyParts(ctx, place, parts)
+			err = r.verifyParts(ctx, location, parts)
 		}
 		if err == nil {
-			err = r.setHoldState(place, repo, digest, holdVerified)
+			err = r.setHoldState(location, repo, digest, holdVerified)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if now, err := r.Observe(ctx, HoldRef(place, repo, digest)); err != nil || now != digest {
-		return errors.Join(err, r.LoseHold(place, repo, digest))
+	if now, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || now != digest {
+		return errors.Join(err, r.LoseHold(location, repo, digest))
 	}
 	return r.releaseInRepository(ctx, repo, digest)
 }
 
 // Restore puts a privately held image back into its repository, without a tag.
 func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
-	place := r.PlaceOf(repo, digest)
-	if place == repo {
+	location := r.LocationOf(repo, digest)
+	if location == repo {
 		return nil
 	}
-	_, err := r.copyImage(ctx, place, repo, digest)
+	_, err := r.copyImage(ctx, location, repo, digest)
 	if errors.Is(err, ErrNoMount) {
 		return nil // the hold has lost a part, which the repository may still have
 	}

@@ -26,10 +26,10 @@ func (r *Registry) Releaser() *Releaser { return &Releaser{Registry: r} }
 
 // Release removes the holds of a digest, wherever they are. It is no error if there is none.
 func (r *Releaser) Release(ctx context.Context, repo, digest string) (failed error) {
-	for _, place := range []string{registry.HeldRepository, repo} {
-		state, err := r.holdState(place, repo, digest)
+	for _, location := range []string{registry.HeldRepository, repo} {
+		state, err := r.holdState(location, repo, digest)
 		if state != HoldAbsent {
-			err = r.ReleaseIn(ctx, place, repo, digest)
+			err = r.ReleaseIn(ctx, location, repo, digest)
 		}
 		failed = errors.Join(failed, err)
 	}
@@ -38,8 +38,8 @@ func (r *Releaser) Release(ctx context.Context, repo, digest string) (failed err
 
 // ReleaseIn removes a hold, also one that the store does not know. It also works in shadow mode, since Harbor's replication
 // would copy the hold to other registries.
-func (r *Releaser) ReleaseIn(ctx context.Context, place, repo, digest string) error {
-	if ctx = registry.ForCleanup(ctx); place == repo {
+func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string) error {
+	if ctx = registry.ForCleanup(ctx); location == repo {
 		return r.releaseInRepository(ctx, repo, digest)
 	}
 	return r.releasePrivate(ctx, repo, digest)

@@ -50,7 +50,7 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (n int64) {
 
 // BytesToMount returns how many bytes a repository gets from the private hold of an image, when a tag moves to it.
 func (r *Registry) BytesToMount(repo, digest string) (n int64) {
-	if digest == "" || r.PlaceOf(repo, digest) == repo {
+	if digest == "" || r.LocationOf(repo, digest) == repo {
 		return 0
 	}
 	for blob, size := range r.blobsOf(digest) {

@@ -25,8 +25,8 @@ func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.ahea
 
 // HasAhead reports whether all content of a record is here. Without releases or a pin, or after it has expired, there is
 // nothing to bring ahead of the tag.
-func (t *Table) HasAhead(raw *catalogv1.Record) bool {
-	return !desired.HoldsContent(raw) || catalog.Optional(raw) || t.get(catalog.RefOf(raw)).ahead == raw.GetRevision()
+func (t *Table) HasAhead(record *catalogv1.Record) bool {
+	return !desired.HoldsContent(record) || catalog.Optional(record) || t.get(catalog.RefOf(record)).ahead == record.GetRevision()
 }
 
 // repairKeys is the prefix of the store's keys for refs that need a repair. Without them, damage might not be

@@ -34,17 +34,17 @@ func (st Stored) In(snap *catalog.Snapshot) Stored {
 // Unpruned returns the state without the revision of a tombstone that the catalog has dropped since. Then
 // the ref is like a new one, and a push to it is published. With that revision, the catalog would seem to be
 // outdated.
-func (st Stored) Unpruned(snap *catalog.Snapshot, rec *catalogv1.Record) Stored {
-	if rec == nil && st.BaseRevision <= snap.Pruned() {
+func (st Stored) Unpruned(snap *catalog.Snapshot, wanted *catalogv1.Record) Stored {
+	if wanted == nil && st.BaseRevision <= snap.Pruned() {
 		st.BaseRevision = 0
 	}
 	return st
 }
 
 // revisionIn returns a record's revision, or 0 if it is not known to which epoch the revision belongs.
-func revisionIn(snap *catalog.Snapshot, rec *catalogv1.Record) uint64 {
-	if snap.EpochOf(rec) == "" {
+func revisionIn(snap *catalog.Snapshot, wanted *catalogv1.Record) uint64 {
+	if snap.EpochOf(wanted) == "" {
 		return 0
 	}
-	return rec.GetRevision()
+	return wanted.GetRevision()
 }

@@ -98,10 +98,10 @@ func TestUnpruned(t *testing.T) {
 	pruned := applied(t, m, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: &catalogv1.Prune{Through: 2}}})
 	obeyed := store.RefState{BaseRevision: 2}
 	judge := func(snap *catalog.Snapshot) reconcile.Action {
-		rec, _ := snap.Get(catalog.Ref{Repository: "app", Tag: "v1"})
+		wanted, _ := snap.Get(catalog.Ref{Repository: "app", Tag: "v1"})
 		return reconcile.Merge(reconcile.Input{
-			Ours: reconcile.Side{Known: true, Digest: "sha256:b"}, Base: reconcile.Side{Known: true}, BaseRevision: Stored{RefState: obeyed}.Unpruned(snap, rec).BaseRevision,
-			Theirs: rec, PublishMatch: true,
+			Ours: reconcile.Side{Known: true, Digest: "sha256:b"}, Base: reconcile.Side{Known: true}, BaseRevision: Stored{RefState: obeyed}.Unpruned(snap, wanted).BaseRevision,
+			Theirs: wanted, PublishMatch: true,
 		}).Action
 	}
 	if got := judge(kept); got != reconcile.Publish {

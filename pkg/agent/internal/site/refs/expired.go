@@ -15,21 +15,21 @@ func (st Stored) Shows() bool { return st.Base != "" || st.Intent != "" || st.Ex
 
 // Lost stores that the registry was without the tag of an expired record after a time. If the record becomes live
 // again, the tag is delivered like a new one.
-func (t *Table) Lost(rec *catalogv1.Record, since time.Time) error {
-	ref, snap := catalog.RefOf(rec), t.deps.Desired.Catalog()
-	st := store.RefState{BaseRevision: revisionIn(snap, rec), Epoch: snap.Position().GetEpoch(), At: since}
+func (t *Table) Lost(wanted *catalogv1.Record, since time.Time) error {
+	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
+	st := store.RefState{BaseRevision: revisionIn(snap, wanted), Epoch: snap.Position().GetEpoch(), At: since}
 	if err := t.put(ref, st); err != nil {
 		return err
 	}
 	t.Written.Set()
-	t.Dismiss(ref, rec.GetRevision())
+	t.Dismiss(ref, wanted.GetRevision())
 	return nil
 }
 
 // HasAsNew reports whether a tag of this site has the image of a record, or a newer release of its repository.
-func (t *Table) HasAsNew(rec *catalogv1.Record) bool {
-	for other := range t.deps.Desired.Catalog().Releases(rec.GetRepository()) {
-		if catalog.CompareAge(other, rec) < 0 || desired.HasContent(other, catalog.TagDigest(rec)) {
+func (t *Table) HasAsNew(wanted *catalogv1.Record) bool {
+	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
+		if catalog.CompareAge(other, wanted) < 0 || desired.HasContent(other, catalog.TagDigest(wanted)) {
 			if st, _ := t.Stored(catalog.RefOf(other)); st.Shows() {
 				return true
 			}

@@ -49,8 +49,8 @@ func (t *Table) ListOld(repo string, tags map[string]bool, lost time.Time) error
 	// A tag that the registry lost, and that is not delivered again, is a push when it comes back.
 	var gone []string
 	err = t.EachOf(repo, func(tag string, st Stored) bool {
-		rec, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-		if !tags[tag] && stale(st) && (!ok || catalog.Tombstone(rec)) {
+		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
+		if !tags[tag] && stale(st) && (!ok || catalog.Tombstone(record)) {
 			gone = append(gone, repo+":"+tag)
 		}
 		return true

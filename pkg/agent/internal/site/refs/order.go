@@ -14,8 +14,8 @@ import (
 )
 
 // Retention rules keep what was pushed last, so a site puts the tags of a repository oldest first. The releases
-// that are on their way stand in a line. One whose content is here waits until it is the first of its repository.
-// A release that has failed, or that waits for anything but the link, is not in the line.
+// that are on their way are kept in that order. One whose content is here waits until it is the first of its repository.
+// A release is skipped if it has failed by itself, or waits for a person, a rollout or another member.
 
 const (
 	// freshArrival is how soon after its publication the record of a fresh push reaches a site.
@@ -24,17 +24,17 @@ const (
 	freshAge = time.Hour
 )
 
-// place is what the line keeps of a record.
-type place struct {
+// position is what the order keeps of a record.
+type position struct {
 	repository string
 	catalog.Age
 }
 
-func (p *place) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
+func (p *position) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
 
-// newLine returns a line, sorted by repository and then oldest first.
-func newLine() *btree.BTreeG[*place] {
-	return btree.NewBTreeGOptions(func(a, b *place) bool {
+// newOrder returns an empty order, sorted by repository and then oldest first.
+func newOrder() *btree.BTreeG[*position] {
+	return btree.NewBTreeGOptions(func(a, b *position) bool {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
@@ -45,46 +45,46 @@ func newLine() *btree.BTreeG[*place] {
 	}, btree.Options{NoLocks: true})
 }
 
-// firstFrom returns the oldest release of a repository in the line. If it has none, that is the one of the next
+// firstFrom returns the oldest release of a repository in the order. If it has none, that is the one of the next
 // repository, or nil.
-func (t *Table) firstFrom(repo string) (first *place) {
-	t.line.Ascend(&place{repository: repo}, func(p *place) bool {
+func (t *Table) firstFrom(repo string) (first *position) {
+	t.order.Ascend(&position{repository: repo}, func(p *position) bool {
 		first = p
 		return false
 	})
 	return first
 }
 
-// updateLine makes the line follow a change of an entry.
-func (t *Table) updateLine(ref catalog.Ref, e *entry) {
-	p, was := e.pending, e.inLine
+// updateOrder makes the order follow a change of an entry.
+func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
+	p, was := e.pending, e.position
 	if p == nil {
-		e.aside = false
+		e.skipped = false
 	}
 	switch {
-	case p == nil || e.aside || p.GetAhead() || isLeft(p.GetState()) || !catalog.IsRelease(ref.Tag):
-		e.inLine = nil
+	case p == nil || e.skipped || p.GetAhead() || isLeft(p.GetState()) || !catalog.IsRelease(ref.Tag):
+		e.position = nil
 	case was == nil || was.Revision < p.GetRevision():
-		e.inLine = nil
-		if _, rec := t.deps.Desired.Record(ref); rec != nil && !rec.GetDeleted() {
-			e.inLine = &place{ref.Repository, catalog.AgeOf(rec)}
+		e.position = nil
+		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
+			e.position = &position{ref.Repository, catalog.AgeOf(wanted)}
 		}
 	}
-	if e.inLine == was {
+	if e.position == was {
 		return
 	}
 	if was != nil {
-		t.line.Delete(was)
+		t.order.Delete(was)
 	}
-	if e.inLine != nil {
-		t.line.Set(e.inLine)
+	if e.position != nil {
+		t.order.Set(e.position)
 	}
 	if was != nil {
 		t.wakeFirst(ref.Repository)
 	}
 }
 
-// wakeFirst queues the first of a repository in the line, if it waits for that.
+// wakeFirst queues the first of a repository in the order, if it waits for that.
 func (t *Table) wakeFirst(repo string) {
 	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.receiving {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
@@ -96,16 +96,16 @@ func (t *Table) wakeFirst(repo string) {
 func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 	var o reconcile.Order
 	t.edit(ref, func(e *entry) {
-		e.aside = false // an earlier failure is over
-		if t.updateLine(ref, e); e.inLine == nil {
+		e.skipped = false // an earlier failure is over
+		if t.updateOrder(ref, e); e.position == nil {
 			return
 		}
 		first, since := t.firstFrom(ref.Repository), e.pending.GetSince().AsTime()
-		_, rec := t.deps.Desired.Record(ref)
+		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
 		o = reconcile.Order{
-			Behind: first != e.inLine || t.receiving, Urgent: catalog.Urgent(rec, time.Now()), Pending: time.Since(since),
-			Fresh:       !again && t.isFresh(rec, since),
+			Behind: first != e.position || t.receiving, Urgent: catalog.Urgent(wanted, time.Now()), Pending: time.Since(since),
+			Fresh:       !again && t.isFresh(wanted, since),
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
 	})
@@ -117,13 +117,13 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 
 // isFresh reports whether a record that has been pending since a time is a push that came while this site was
 // following the catalog. Other records fill the site.
-func (t *Table) isFresh(rec *catalogv1.Record, since time.Time) bool {
-	published := rec.GetPublishedAt().AsTime()
+func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
+	published := wanted.GetPublishedAt().AsTime()
 	return !published.Before(t.opened) && since.Sub(published) < freshArrival &&
-		(rec.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(rec)) < freshAge)
+		(wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge)
 }
 
-// ExpectOlder keeps all tags in the line until the next Reach, since older records may not be pending yet.
+// ExpectOlder makes all tags wait until the next Reach, since older records may not be pending yet.
 func (t *Table) ExpectOlder() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -141,10 +141,10 @@ func (t *Table) endReceiving() {
 	}
 }
 
-// Rejoin puts the refs that have failed back into the line, before all of them are tried again. Otherwise an outage
+// Rejoin puts the refs that have failed back into the order, before all of them are tried again. Otherwise an outage
 // during a fill would end its order.
 func (t *Table) Rejoin() {
-	t.editAll(func(_ catalog.Ref, e *entry) { e.aside = e.aside && e.pending.GetState() != Failed })
+	t.editAll(func(_ catalog.Ref, e *entry) { e.skipped = e.skipped && e.pending.GetState() != Failed })
 }
 
 // AwaitsOlder reports whether a release that is older than a record is on its way.

@@ -16,24 +16,24 @@ const recentRollout = 72 * time.Hour
 // Priority returns the class of the work for a ref, and how many bytes its delivery still has to fetch. Nothing
 // stores it: it follows from the record, and from when this site learned of that.
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
-	raw, _ := t.deps.Desired.Catalog().Get(ref)
+	record, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
-	class := Preference(raw)
-	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(raw, p.GetSince().AsTime()) {
+	class := Preference(record)
+	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
 	return class, p.GetBytesLeft()
 }
 
 // Preference returns the priority that a record has at every site.
-func Preference(raw *catalogv1.Record) transferv1.Priority {
+func Preference(record *catalogv1.Record) transferv1.Priority {
 	// A rollback that has ended leaves no release.
-	byRollout := desired.ChangedBy(raw) != "" ||
-		slices.ContainsFunc(raw.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
+	byRollout := desired.ChangedBy(record) != "" ||
+		slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 	switch {
-	case catalog.Urgent(raw, time.Now()):
+	case catalog.Urgent(record, time.Now()):
 		return transferv1.Priority_PRIORITY_URGENT
-	case byRollout && time.Since(raw.GetPublishedAt().AsTime()) < recentRollout:
+	case byRollout && time.Since(record.GetPublishedAt().AsTime()) < recentRollout:
 		return transferv1.Priority_PRIORITY_ROLLOUT
 	}
 	return transferv1.Priority_PRIORITY_BACKLOG

@@ -89,7 +89,7 @@ func (t *Table) Fail(ref catalog.Ref, f Failure) {
 	t.edit(ref, func(e *entry) { e.push = e.push.with(describe) })
 	if out := new(causes.LeftOutError); errors.As(f.Err, &out) {
 		t.Done(ref, out.Revision)
-		t.edit(ref, func(e *entry) { e.aside = true })
+		t.edit(ref, func(e *entry) { e.skipped = true })
 		return
 	}
 	t.apply(ref, waits[cmp.Or(f.For, queue.Recovery)], func(p *treev1.PendingRef) {
@@ -128,18 +128,18 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
 // while content for a later wave is missing, and while the registry does not serve the image. It is Held while the
 // group waits for the newest release, and Accepted while foreign layers are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
-	raw, rec := t.deps.Desired.Record(ref)
-	staged := len(raw.GetReleases()) > 0 && !catalog.Optional(raw) && t.deps.Desired.Keeps(ref)
-	if staged && !t.HasAhead(raw) {
+	record, wanted := t.deps.Desired.Record(ref)
+	staged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
+	if staged && !t.HasAhead(record) {
 		return
 	}
-	shows, current := catalog.TagDigest(rec), raw.GetRevision() == revision
+	shows, current := catalog.TagDigest(wanted), record.GetRevision() == revision
 	if shows != "" && t.Unserved(ref) == shows {
 		t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
 		return
 	}
-	if reason := desired.HeldReason(raw, rec); staged && current && reason != "" {
-		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason, Cause: causes.Held(raw)})
+	if reason := desired.HeldReason(record, wanted); staged && current && reason != "" {
+		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason, Cause: causes.Held(record)})
 		return
 	}
 	t.Dismiss(ref, revision)
@@ -162,7 +162,7 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 // Drop makes a ref synced if it has no record. An attempt may have made it pending again just after Retain.
 func (t *Table) Drop(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
-		if raw, _ := t.deps.Desired.Record(ref); raw == nil {
+		if record, _ := t.deps.Desired.Record(ref); record == nil {
 			e.pending = nil
 		}
 	})

@@ -41,7 +41,7 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 
 func (t *Table) noteUnserved(ref catalog.Ref, u *unserved) {
 	t.edit(ref, func(e *entry) {
-		if e.unserved, e.aside = u, true; e.pending == nil {
+		if e.unserved, e.skipped = u, true; e.pending == nil {
 			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) { p.Revision, p.Digest = u.revision, u.digest })
 		}
 	})
@@ -67,7 +67,7 @@ func (t *Table) Unserved(ref catalog.Ref) string {
 // Refusal returns why the registry does not serve the current record of a ref, or nil.
 func (t *Table) Refusal(ref catalog.Ref) error {
 	if u := t.get(ref).unserved; u != nil {
-		if _, rec := t.deps.Desired.Record(ref); rec.GetRevision() == u.revision {
+		if _, wanted := t.deps.Desired.Record(ref); wanted.GetRevision() == u.revision {
 			return u.refusal
 		}
 	}
@@ -91,11 +91,11 @@ func (t *Table) loadUnserved() error {
 // Refuse is Fail for a pull that a rule of the registry refuses. With waits, the ref has not failed. Neither has one that
 // waits for a wave, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
-	raw, rec := t.deps.Desired.Record(ref)
-	forWave := desired.HeldReason(raw, rec) != "" && causes.Held(raw).GetCause() == causes.CauseWave
+	record, wanted := t.deps.Desired.Record(ref)
+	forWave := desired.HeldReason(record, wanted) != "" && causes.Held(record).GetCause() == causes.CauseWave
 	state := Failed
 	switch {
-	case forWave && t.HasAhead(raw):
+	case forWave && t.HasAhead(record):
 		state = Held
 	case forWave || waits:
 		state = Waiting

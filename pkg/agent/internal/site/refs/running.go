@@ -18,20 +18,20 @@ import (
 // running is a delivery in progress. If it is ended, the spool keeps its pieces.
 type running struct {
 	stop     context.CancelCauseFunc
-	raw      *catalogv1.Record // when it began
+	record   *catalogv1.Record // when it began
 	priority transferv1.Priority
 	ahead    string // the digest that it fetches ahead of the tag; empty: it moves the tag
 }
 
 // WhileKept calls deliver for a record, with a context that Unkeep, Supersede, Interrupt and Retain end. Then it
 // returns causes.ErrChanged. ahead means that the tag does not move.
-func (t *Table) WhileKept(ctx context.Context, rec *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
+func (t *Table) WhileKept(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	ref, r := catalog.RefOf(rec), &running{stop: stop}
-	r.raw, _ = t.deps.Desired.Catalog().Get(ref)
+	ref, r := catalog.RefOf(wanted), &running{stop: stop}
+	r.record, _ = t.deps.Desired.Catalog().Get(ref)
 	if r.priority, _ = t.Priority(ref); ahead {
-		r.ahead = rec.GetTarget().GetDigest()
+		r.ahead = wanted.GetTarget().GetDigest()
 	}
 	t.edit(ref, func(e *entry) { e.running = r })
 	defer t.edit(ref, func(e *entry) {
@@ -40,8 +40,8 @@ func (t *Table) WhileKept(ctx context.Context, rec *catalogv1.Record, ahead bool
 		}
 	})
 	// An earlier change has found no delivery to end.
-	raw, _ := t.deps.Desired.Catalog().Get(ref)
-	if raw.GetRevision() > rec.GetRevision() || catalog.Optional(raw) || !t.deps.Desired.Keeps(ref) {
+	record, _ := t.deps.Desired.Catalog().Get(ref)
+	if record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref) {
 		return causes.ErrChanged
 	}
 	if err := deliver(ctx); !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
@@ -78,29 +78,29 @@ func (e *entry) interrupt() {
 }
 
 // Supersede ends the delivery of an earlier record of a ref, if a new record must not wait for it.
-func (t *Table) Supersede(raw *catalogv1.Record) {
-	ref := catalog.RefOf(raw)
-	if r := t.get(ref).running; r != nil && r.raw.GetRevision() != raw.GetRevision() && t.supersedes(raw, r) {
+func (t *Table) Supersede(record *catalogv1.Record) {
+	ref := catalog.RefOf(record)
+	if r := t.get(ref).running; r != nil && r.record.GetRevision() != record.GetRevision() && t.supersedes(record, r) {
 		t.edit(ref, (*entry).interrupt)
 	}
 }
 
-func (t *Table) supersedes(raw *catalogv1.Record, r *running) bool {
-	next := catalog.TagDigest(t.deps.Desired.Project(raw))
-	p, _ := t.Priority(catalog.RefOf(raw))
+func (t *Table) supersedes(record *catalogv1.Record, r *running) bool {
+	next := catalog.TagDigest(t.deps.Desired.Project(record))
+	p, _ := t.Priority(catalog.RefOf(record))
 	return reconcile.Successor{
-		SameImage: next == catalog.TagDigest(t.deps.Desired.Project(r.raw)),
-		Ahead:     r.ahead != "", StillNeeded: desired.HasContent(raw, r.ahead),
+		SameImage: next == catalog.TagDigest(t.deps.Desired.Project(r.record)),
+		Ahead:     r.ahead != "", StillNeeded: desired.HasContent(record, r.ahead),
 		Outranks:   p > r.priority || p == transferv1.Priority_PRIORITY_URGENT,
-		NoNewImage: next == "" || desired.HasContent(r.raw, next) || t.shows(raw.GetRepository(), next),
+		NoNewImage: next == "" || desired.HasContent(r.record, next) || t.shows(record.GetRepository(), next),
 	}.Interrupts()
 }
 
 // shows reports whether this site has delivered an image to some tag of a repository.
 func (t *Table) shows(repo, digest string) bool {
 	view := t.deps.Desired
-	return slices.ContainsFunc(view.Naming(view.Catalog(), repo, digest), func(raw *catalogv1.Record) bool {
-		st, err := t.Stored(catalog.RefOf(raw))
+	return slices.ContainsFunc(view.Naming(view.Catalog(), repo, digest), func(record *catalogv1.Record) bool {
+		st, err := t.Stored(catalog.RefOf(record))
 		return err == nil && st.Shows() && st.Base == digest
 	})
 }

@@ -10,7 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Stage is the place of an image in its life at this site: see DESIGN.md. If several records name an image, the
+// Stage is where an image is in its life at this site: see DESIGN.md. If several records name an image, the
 // highest of their stages counts.
 type Stage int
 
@@ -52,13 +52,13 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 		return Purged, nil
 	}
 	highest := Unwanted
-	for _, raw := range t.deps.Desired.Naming(snap, repo, digest) {
-		stage, err := t.stageIn(snap, raw, digest)
+	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
+		stage, err := t.stageIn(snap, record, digest)
 		if err != nil {
 			return Unwanted, err
 		}
-		if highest = max(highest, stage); catalog.TagDigest(raw) == digest && depth > 0 {
-			if held, err := t.heldImagesOf(snap, raw, depth-1); err != nil {
+		if highest = max(highest, stage); catalog.TagDigest(record) == digest && depth > 0 {
+			if held, err := t.heldImagesOf(snap, record, depth-1); err != nil {
 				return Unwanted, err
 			} else if len(held) > 0 {
 				highest = max(highest, Signing)
@@ -69,12 +69,12 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 }
 
 // HeldImagesOf returns the images that need a hold, and that a record signs. It may sign a part of them.
-func (t *Table) HeldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record) ([]string, error) {
-	return t.heldImagesOf(snap, raw, maxSigned-1)
+func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) ([]string, error) {
+	return t.heldImagesOf(snap, record, maxSigned-1)
 }
 
-func (t *Table) heldImagesOf(snap *catalog.Snapshot, raw *catalogv1.Record, depth int) (held []string, _ error) {
-	repo, signed := raw.GetRepository(), catalog.SignedDigest(raw.GetTag())
+func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
+	repo, signed := record.GetRepository(), catalog.SignedDigest(record.GetTag())
 	if signed == "" {
 		return nil, nil
 	}
@@ -102,23 +102,23 @@ func (t *Table) Children(index string) (digests []string) {
 
 // stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
 // moves, so nothing is staged there.
-func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest string) (Stage, error) {
-	view, ref := t.deps.Desired, catalog.RefOf(raw)
-	current := desired.HasContent(raw, digest)
-	freeze, _ := view.Frozen(raw)
-	frozen := freeze != nil && slices.Contains(raw.GetHistory(), digest)
+func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
+	view, ref := t.deps.Desired, catalog.RefOf(record)
+	current := desired.HasContent(record, digest)
+	freeze, _ := view.Frozen(record)
+	frozen := freeze != nil && slices.Contains(record.GetHistory(), digest)
 	kept := (current || frozen) && view.KeepsIn(snap, ref)
-	if kept && !catalog.Expired(raw) && view.MovesTags(ref.Repository) {
-		if catalog.IsPin(raw) && !view.Project(raw).GetDeleted() {
+	if kept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
+		if catalog.IsPin(record) && !view.Project(record).GetDeleted() {
 			return Pinned, nil
 		}
-		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(raw) {
+		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(record) {
 			return Staged, nil
 		}
 		st, err := t.Stored(ref)
 		p := t.Pending(ref)
 		lost := p != nil && !isLeft(p.GetState()) && p.GetDigest() != digest // it is delivered again
-		if err != nil || frozen || len(raw.GetReleases()) > 0 || st.Base != digest || lost {
+		if err != nil || frozen || len(record.GetReleases()) > 0 || st.Base != digest || lost {
 			return Staged, err
 		}
 	}
@@ -128,14 +128,14 @@ func (t *Table) stageIn(snap *catalog.Snapshot, raw *catalogv1.Record, digest st
 		}
 	}
 	switch {
-	case kept && catalog.Expired(raw):
+	case kept && catalog.Expired(record):
 		return Expired, nil
 	case kept:
 		return Wanted, nil
-	case catalog.Purges(raw, digest):
+	case catalog.Purges(record, digest):
 		return Purged, nil
-	case catalog.Optional(raw): // no site has the image, so there is nothing to undo
-	case catalog.Tombstone(raw) && raw.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(raw)):
+	case catalog.Optional(record): // no site has the image, so there is nothing to undo
+	case catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(record)):
 		return Undoable, nil
 	}
 	return Unwanted, nil
@@ -160,9 +160,9 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 		return false, nil
 	}
 	snap := view.Catalog()
-	for _, raw := range view.Naming(snap, repo, digest) {
-		st, err := t.Stored(catalog.RefOf(raw))
-		if freeze, _ := view.Frozen(raw); err != nil || st.Base == digest || freeze == nil && view.Released(raw, digest) {
+	for _, record := range view.Naming(snap, repo, digest) {
+		st, err := t.Stored(catalog.RefOf(record))
+		if freeze, _ := view.Frozen(record); err != nil || st.Base == digest || freeze == nil && view.Released(record, digest) {
 			return false, err
 		}
 	}

@@ -36,10 +36,10 @@ func TestStage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := parttest.New(t, &config.Config{Site: "gd-a", Group: "hq/gd", Fabric: config.Fabric{Parents: []string{"hq:1"}}})
-			for i, rec := range c.records {
-				rec.Repository, rec.Target, rec.Revision, rec.Sum = "app", image, uint64(i+1), make([]byte, 16)
-				if rec.PublishedAt == nil {
-					rec.PublishedAt = timestamppb.Now()
+			for i, wanted := range c.records {
+				wanted.Repository, wanted.Target, wanted.Revision, wanted.Sum = "app", image, uint64(i+1), make([]byte, 16)
+				if wanted.PublishedAt == nil {
+					wanted.PublishedAt = timestamppb.Now()
 				}
 			}
 			position := &catalogv1.Position{Epoch: "e", Revision: 9, Sum: make([]byte, 16), Scope: "s"}
@@ -47,8 +47,8 @@ func TestStage(t *testing.T) {
 			if err := s.Catalog.Apply(&catalogv1.Command{Changes: []*catalogv1.Change{change}})[0].Err; err != nil {
 				t.Fatal(err)
 			}
-			for _, rec := range c.records {
-				if err := s.Refs.Delivered(rec, time.Now()); err != nil {
+			for _, wanted := range c.records {
+				if err := s.Refs.Delivered(wanted, time.Now()); err != nil {
 					t.Fatal(err)
 				}
 			}

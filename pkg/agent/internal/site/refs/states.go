@@ -63,7 +63,7 @@ func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.Pend
 	t.edit(ref, func(e *entry) {
 		if tr.from(e.pending.GetState()) {
 			e.pending = t.changed(ref, e.pending, describe)
-			e.pending.State, e.aside = cmp.Or(tr.to, e.pending.State), e.aside || tr.skipped
+			e.pending.State, e.skipped = cmp.Or(tr.to, e.pending.State), e.skipped || tr.skipped
 		}
 	})
 }

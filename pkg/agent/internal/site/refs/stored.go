@@ -120,8 +120,8 @@ func (t *Table) InUse(repo string) (bool, error) {
 	if desired.OwnRepository(repo) {
 		return true, nil
 	}
-	for rec := range t.deps.Desired.Catalog().Repository(repo) {
-		if !catalog.Tombstone(rec) {
+	for record := range t.deps.Desired.Catalog().Repository(repo) {
+		if !catalog.Tombstone(record) {
 			return true, nil
 		}
 	}
@@ -130,8 +130,8 @@ func (t *Table) InUse(repo string) (bool, error) {
 
 // Intend stores that this site is about to make a tag, which shows a digest, show a record. It must be called
 // before the tag is put, so that after a crash the agent does not take its own work for a push.
-func (t *Table) Intend(rec *catalogv1.Record, shows string) error {
-	ref, snap := catalog.RefOf(rec), t.deps.Desired.Catalog()
+func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
+	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
 	st, err := t.Stored(ref)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (t *Table) Intend(rec *catalogv1.Record, shows string) error {
 	if st = st.In(snap); st.Existing {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}
-	st.Intent, st.IntentRevision = rec.GetTarget().GetDigest(), revisionIn(snap, rec)
+	st.Intent, st.IntentRevision = wanted.GetTarget().GetDigest(), revisionIn(snap, wanted)
 	st.Epoch, st.At = snap.Position().GetEpoch(), time.Now()
 	return t.put(ref, st.RefState)
 }
@@ -156,49 +156,49 @@ func (t *Table) IntendBack(ref catalog.Ref, digest string) error {
 
 // Delivered stores that the registry shows a record, and that this was seen after since. Then it calls Done. If
 // the registry was found wiped or restored after that time, it is not believed to show the record.
-func (t *Table) Delivered(rec *catalogv1.Record, since time.Time) error {
-	ref, snap := catalog.RefOf(rec), t.deps.Desired.Catalog()
+func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
+	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
 	was, err := t.Stored(ref)
 	if err != nil {
 		return err
 	}
-	st := store.RefState{BaseRevision: revisionIn(snap, rec), Epoch: snap.Position().GetEpoch(), At: since}
-	if digest := catalog.TagDigest(rec); digest != "" {
+	st := store.RefState{BaseRevision: revisionIn(snap, wanted), Epoch: snap.Position().GetEpoch(), At: since}
+	if digest := catalog.TagDigest(wanted); digest != "" {
 		st.Receipt = laterReceipt(was.Receipt, t.takeReceipt(ref, digest), digest)
-		raw, _ := snap.Get(ref)
-		st.Earlier = was.earlierAfter(digest, len(raw.GetReleases()) > 0)
+		record, _ := snap.Get(ref)
+		st.Earlier = was.earlierAfter(digest, len(record.GetReleases()) > 0)
 	}
-	if err := t.setBase(rec, st); err != nil {
+	if err := t.setBase(wanted, st); err != nil {
 		return err
 	}
 	if was.IsOld() {
 		t.OldChanged.Set()
 	}
-	t.Done(ref, rec.GetRevision())
+	t.Done(ref, wanted.GetRevision())
 	return nil
 }
 
 // Returned stores that the registry shows again what it had before a rollout, in spite of a freeze. The revision
 // stays, so that the catalog's record still counts as new.
-func (t *Table) Returned(rec *catalogv1.Record, since time.Time) error {
-	was, err := t.Stored(catalog.RefOf(rec))
+func (t *Table) Returned(wanted *catalogv1.Record, since time.Time) error {
+	was, err := t.Stored(catalog.RefOf(wanted))
 	if err != nil {
 		return err
 	}
 	was = was.In(t.deps.Desired.Catalog())
-	return t.setBase(rec, store.RefState{BaseRevision: was.BaseRevision, Epoch: was.Epoch, At: since})
+	return t.setBase(wanted, store.RefState{BaseRevision: was.BaseRevision, Epoch: was.Epoch, At: since})
 }
 
 // setBase stores st with the digest of a record as its base.
-func (t *Table) setBase(rec *catalogv1.Record, st store.RefState) error {
-	if st.Base = catalog.TagDigest(rec); st.Base != "" && desired.IsIndex(rec.GetTarget()) {
+func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
+	if st.Base = catalog.TagDigest(wanted); st.Base != "" && desired.IsIndex(wanted.GetTarget()) {
 		st.Platforms = t.deps.Desired.Platforms.String()
 	}
-	if err := t.put(catalog.RefOf(rec), st); err != nil {
+	if err := t.put(catalog.RefOf(wanted), st); err != nil {
 		return err
 	}
 	t.Written.Set()
-	t.edit(catalog.RefOf(rec), func(e *entry) { e.standby, e.dispute = nil, nil })
+	t.edit(catalog.RefOf(wanted), func(e *entry) { e.standby, e.dispute = nil, nil })
 	return nil
 }
 
@@ -245,8 +245,8 @@ func (t *Table) Trimmed(ref catalog.Ref, revision uint64) error {
 // HasPlatforms reports whether the registry has all platforms of a record that this site subscribes to, as far
 // as st says. Only this site selects platforms: the catalog, and what others fetch through this site, are not
 // affected.
-func (st Stored) HasPlatforms(rec *catalogv1.Record, wants registry.PlatformSelector) bool {
-	if st.Platforms == "" || st.Base != rec.GetTarget().GetDigest() {
+func (st Stored) HasPlatforms(wanted *catalogv1.Record, wants registry.PlatformSelector) bool {
+	if st.Platforms == "" || st.Base != wanted.GetTarget().GetDigest() {
 		return true // it has all of them, or shows another image
 	}
 	has := strings.Fields(st.Platforms)

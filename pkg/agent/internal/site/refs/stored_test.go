@@ -13,7 +13,7 @@ import (
 // TestHasPlatforms: a site that wants more platforms than it got asks for them.
 func TestHasPlatforms(t *testing.T) {
 	t.Parallel()
-	rec := &catalogv1.Record{Target: &catalogv1.Descriptor{Digest: "x"}}
+	wanted := &catalogv1.Record{Target: &catalogv1.Descriptor{Digest: "x"}}
 	for _, tt := range []struct {
 		got   string
 		wants []string
@@ -26,7 +26,7 @@ func TestHasPlatforms(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := (Stored{RefState: store.RefState{Base: "x", Platforms: tt.got}}).HasPlatforms(rec, selection); got != tt.want {
+		if got := (Stored{RefState: store.RefState{Base: "x", Platforms: tt.got}}).HasPlatforms(wanted, selection); got != tt.want {
 			t.Errorf("got %q, wants %v: %t", tt.got, tt.wants, got)
 		}
 	}

@@ -72,8 +72,8 @@ type Table struct {
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
 
-	line      *btree.BTreeG[*place] // see line.go
-	receiving bool                  // see ExpectOlder
+	order     *btree.BTreeG[*position] // see order.go
+	receiving bool                     // see ExpectOlder
 	opened    time.Time
 
 	repairs  uint64           // the number of the last repair
@@ -87,12 +87,12 @@ type Table struct {
 
 // entry is the part of a ref's state that is in memory. Most refs have none.
 type entry struct {
-	pending *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
-	push    *unpublished       // a change in this registry that the catalog lacks
-	inLine  *place             // in the line, or nil
-	aside   bool               // it has left the line, although it is pending
-	running *running           // the delivery in progress
-	putting bool               // it puts the tag just now
+	pending  *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
+	push     *unpublished       // a change in this registry that the catalog lacks
+	position *position          // in the order, or nil
+	skipped  bool               // it has left the order, although it is pending
+	running  *running           // the delivery in progress
+	putting  bool               // it puts the tag just now
 
 	ahead    uint64 // the revision whose content is all here, whatever the tag shows
 	repair   uint64 // the number of the last loss that is not repaired
@@ -114,7 +114,7 @@ const maxNotes = 10_000
 // Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
-		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), line: newLine(), opened: time.Now(),
+		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: time.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
 		shortages: map[string]Shortage{},
 	}
@@ -173,7 +173,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	was := *e
 	change(e)
-	t.updateLine(ref, e)
+	t.updateOrder(ref, e)
 	if *e == was {
 		return
 	}

@@ -92,8 +92,8 @@ func (f *fixture) must(err error) {
 }
 
 func (f *fixture) record(ref catalog.Ref) *catalogv1.Record {
-	rec, _ := f.catalog.Snapshot().Get(ref)
-	return rec
+	wanted, _ := f.catalog.Snapshot().Get(ref)
+	return wanted
 }
 
 func (f *fixture) stored(ref catalog.Ref) Stored {

@@ -19,35 +19,35 @@ type seenRecord struct {
 }
 
 // See notes that this site has a record now.
-func (t *Table) See(rec *catalogv1.Record) {
-	t.note(t.seen, catalog.RefOf(rec), func(e *entry) {
-		if e.seen == nil || e.seen.revision < rec.GetRevision() {
-			e.seen = &seenRecord{revision: rec.GetRevision(), at: time.Now()}
+func (t *Table) See(wanted *catalogv1.Record) {
+	t.note(t.seen, catalog.RefOf(wanted), func(e *entry) {
+		if e.seen == nil || e.seen.revision < wanted.GetRevision() {
+			e.seen = &seenRecord{revision: wanted.GetRevision(), at: time.Now()}
 		}
 	})
 }
 
 // SeenAt returns when this site first saw a record, or zero if that is not known.
-func (t *Table) SeenAt(rec *catalogv1.Record) time.Time {
-	if s := t.get(catalog.RefOf(rec)).seen; s != nil && s.revision == rec.GetRevision() {
+func (t *Table) SeenAt(wanted *catalogv1.Record) time.Time {
+	if s := t.get(catalog.RefOf(wanted)).seen; s != nil && s.revision == wanted.GetRevision() {
 		return s.at
 	}
 	return time.Time{}
 }
 
 // SeeShown notes that the tag shows a record, where no base is stored.
-func (t *Table) SeeShown(rec *catalogv1.Record) {
-	t.edit(catalog.RefOf(rec), func(e *entry) {
-		if s := e.seen; s != nil && s.revision == rec.GetRevision() {
+func (t *Table) SeeShown(wanted *catalogv1.Record) {
+	t.edit(catalog.RefOf(wanted), func(e *entry) {
+		if s := e.seen; s != nil && s.revision == wanted.GetRevision() {
 			e.seen = &seenRecord{revision: s.revision, at: s.at, shown: true}
 		}
 	})
 }
 
 // WasShown reports whether SeeShown has noted a record.
-func (t *Table) WasShown(rec *catalogv1.Record) bool {
-	s := t.get(catalog.RefOf(rec)).seen
-	return s != nil && s.revision == rec.GetRevision() && s.shown
+func (t *Table) WasShown(wanted *catalogv1.Record) bool {
+	s := t.get(catalog.RefOf(wanted)).seen
+	return s != nil && s.revision == wanted.GetRevision() && s.shown
 }
 
 // Push is a push to a ref, as the registry's notification reports it.

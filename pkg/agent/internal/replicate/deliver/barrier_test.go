@@ -15,7 +15,7 @@ import (
 // many tags changed, the span from the first to the last, and the errors.
 func race(t *testing.T, n, first int, prepare, change func(i int) error) (changed int32, span time.Duration, errs []error) {
 	t.Helper()
-	line := newStartLine(n, first)
+	together := newBarrier(n, first)
 	errs = make([]error, n)
 	var count atomic.Int32
 	var begin, end atomic.Int64
@@ -23,7 +23,7 @@ func race(t *testing.T, n, first int, prepare, change func(i int) error) (change
 	for i := range n {
 		go func() {
 			defer func() { done <- struct{}{} }()
-			errs[i] = line.run(t.Context(), i, func(start func(context.Context) error) error {
+			errs[i] = together.run(t.Context(), i, func(start func(context.Context) error) error {
 				time.Sleep(time.Duration(i+1) * time.Second)
 				if err := prepare(i); err != nil {
 					return err
@@ -61,7 +61,7 @@ func failAt(at int, err error) func(int) error {
 	}
 }
 
-func TestStartLine(t *testing.T) {
+func TestBarrier(t *testing.T) {
 	t.Parallel()
 	well := failAt(-1, nil)
 	for name, test := range map[string]struct {

@@ -12,29 +12,29 @@ import (
 // errNotStarted means that a move was prepared, and another one of its set failed before.
 var errNotStarted = errors.New("another tag that moves together with it could not move")
 
-// startLine lets the moves of a set change their tags at the same time, after each has prepared its own. So a site shows
+// barrier lets the moves of a set change their tags at the same time, after each has prepared its own. So a site shows
 // a part of the set only for as long as the registry takes for the tags, and one that can't be prepared changes nothing.
-type startLine struct {
-	places chan struct{} // for moves that work, not for those that wait
-	first  int           // the move that goes before the others; -1: none
-	gone   chan struct{} // closed when the first has moved
-	open   chan struct{} // closed when all are prepared
-	failed chan struct{} // closed when one can't move before the others have started
-	stop   sync.Once
+type barrier struct {
+	semaphore chan struct{} // for moves that work, not for those that wait
+	first     int           // the move that goes before the others; -1: none
+	gone      chan struct{} // closed when the first has moved
+	open      chan struct{} // closed when all are prepared
+	failed    chan struct{} // closed when one can't move before the others have started
+	stop      sync.Once
 
 	mu      sync.Mutex
 	missing int
 }
 
-func newStartLine(n, first int) *startLine {
-	return &startLine{places: make(chan struct{}, wait.ParallelSteps), first: first, gone: make(chan struct{}),
+func newBarrier(n, first int) *barrier {
+	return &barrier{semaphore: make(chan struct{}, wait.ParallelSteps), first: first, gone: make(chan struct{}),
 		open: make(chan struct{}), failed: make(chan struct{}), missing: n}
 }
 
 // run carries out the i-th move. It must call start once it has prepared all else; later calls return at once.
-func (l *startLine) run(ctx context.Context, i int, move func(start func(context.Context) error) error) error {
-	l.places <- struct{}{}
-	defer func() { <-l.places }()
+func (l *barrier) run(ctx context.Context, i int, move func(start func(context.Context) error) error) error {
+	l.semaphore <- struct{}{}
+	defer func() { <-l.semaphore }()
 	started := false
 	prepared := sync.OnceFunc(l.come)
 	err := move(func(ctx context.Context) error {
@@ -42,9 +42,9 @@ func (l *startLine) run(ctx context.Context, i int, move func(start func(context
 			return nil
 		}
 		prepared()
-		<-l.places
+		<-l.semaphore
 		err := l.wait(ctx, i)
-		l.places <- struct{}{}
+		l.semaphore <- struct{}{}
 		started = err == nil
 		return err
 	})
@@ -59,7 +59,7 @@ func (l *startLine) run(ctx context.Context, i int, move func(start func(context
 }
 
 // come counts a move that is prepared.
-func (l *startLine) come() {
+func (l *barrier) come() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.missing--; l.missing == 0 {
@@ -68,7 +68,7 @@ func (l *startLine) come() {
 }
 
 // wait waits until the i-th move may change its tag.
-func (l *startLine) wait(ctx context.Context, i int) error {
+func (l *barrier) wait(ctx context.Context, i int) error {
 	gates := []chan struct{}{l.open}
 	if l.first >= 0 && l.first != i {
 		gates = append(gates, l.gone)

@@ -1,0 +1,58 @@
+package agent
+
+import (
+	"context"
+	"sync"
+)
+
+// loop runs a part of the agent until ctx ends.
+type loop = func(ctx context.Context)
+
+func runAll(ctx context.Context, loops []loop) {
+	var running sync.WaitGroup
+	for _, run := range loops {
+		running.Go(func() { run(ctx) })
+	}
+	running.Wait()
+}
+
+// loops returns what runs from the start.
+func (a *Agent) loops() []loop {
+	loops := []loop{
+		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults,
+		func(ctx context.Context) { a.Events.ReportContacts(ctx, a.Node, a.Config.Group) },
+	}
+	if !a.Config.Headquarters() {
+		loops = append(loops, a.links.Run)
+	}
+	if a.Config.Authority.Dir != "" {
+		loops = append(loops, a.issuer.WatchAuthority)
+	}
+	if a.Identity != nil {
+		loops = append(loops, a.issuer.WatchRevocations, a.issuer.DeleteVoidTokens)
+	}
+	if a.Config.TLS.Renew {
+		loops = append(loops, a.issuer.KeepCertificate)
+	}
+	if a.Registry != nil {
+		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run,
+			a.auditor.ScrubForever)
+	}
+	return loops
+}
+
+// runWithCatalog runs the parts that act on the catalog, from when the log is replayed until ctx ends.
+func (a *Agent) runWithCatalog(ctx context.Context) {
+	if !a.member.WaitForCatalog(ctx) {
+		return
+	}
+	loops := []loop{a.follower.FollowCatalog, a.expiry.Run, a.purger.Run}
+	if a.Config.Headquarters() {
+		loops = append(loops, a.pins.EndPins)
+	}
+	if a.Registry != nil {
+		loops = append(loops, a.keeper.Work, a.deliverer.Dates.Run, a.missing.Run, a.history.CountExisting,
+			a.publisher.CheckAnnounced, a.pins.PinPushes)
+	}
+	runAll(ctx, loops)
+}
