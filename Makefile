@@ -22,20 +22,21 @@ package: ## write static programs, .deb, .rpm and a container image for ARCHS="a
 demo: build ## run a whole fabric of nine sites on this machine until Ctrl-C
 	./bin/fanoutctl demo
 
+# Without -count, go logs and then examines each file that a test opens, to cache its result. The agents open millions.
 .PHONY: test
 test: ## run the tests, without what only test-long runs
-	GOGC=400 $(GO) test -short -vet=off -timeout 25m -p 4 -parallel 8 ./... # tests mostly wait, and make lint vets
+	GOGC=400 $(GO) test -short -count 1 -vet=off -timeout 25m -p 4 -parallel 8 ./... # tests mostly wait, and make lint vets
 
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
+	GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
 .PHONY: test-long
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
-	$(GO) test -run '_Long$$' -vet=off -timeout 60m -parallel 4 $(LONG_PACKAGES)
+	$(GO) test -run '_Long$$' -count 1 -vet=off -timeout 60m -parallel 4 $(LONG_PACKAGES)
 	$(GO) test -C deploy/test ./... # modules of their own, which compile Helm and Prometheus
 	$(GO) test -C deploy/prometheus ./...
 
