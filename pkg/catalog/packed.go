@@ -40,6 +40,10 @@ func head(ref Ref, revision uint64, flags byte) []byte {
 	return append(append(append(b, ref.Repository...), 0), ref.Tag...)
 }
 
+// maxPackedReferrers is the number of referrers above which a record stays whole. A delivery reads the record for
+// each referrer, so unpacking it would take quadratic time.
+const maxPackedReferrers = 128
+
 // pack packs a record. One that a rollout has touched stays whole: it may name hundreds of groups, and is read for each.
 func pack(rec *catalogv1.Record) packed {
 	var flags byte
@@ -50,7 +54,7 @@ func pack(rec *catalogv1.Record) packed {
 		flags |= flagMarked
 	}
 	wire, err := proto.Marshal(rec)
-	if err != nil || len(rolloutsOf(rec)) > 0 {
+	if err != nil || len(rolloutsOf(rec)) > 0 || countReferrers(rec) > maxPackedReferrers {
 		return packed(head(RefOf(rec), rec.Revision, flags|flagWhole))
 	}
 	for { // the key has the repository and the tag, which are the first two fields

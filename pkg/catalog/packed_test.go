@@ -40,6 +40,25 @@ func usual(i int) *catalogv1.Record {
 	}
 }
 
+// A delivery reads the record for each referrer, so the cost of a read must not grow with their number.
+func TestRecordSet_ManyReferrers(t *testing.T) {
+	s, rec := state{records: newRecordSet()}, usual(0)
+	for i := range MaxReferrers {
+		rec.Referrers = append(rec.Referrers, usual(i+1).Target)
+	}
+	s.records.put(rec)
+	var got *catalogv1.Record
+	if n := testing.AllocsPerRun(10, func() { got, _ = s.get(RefOf(rec)) }); n > 10 {
+		t.Errorf("a read takes %v allocations", n)
+	}
+	if !proto.Equal(got, rec) {
+		t.Error("the record has changed")
+	}
+	if s.records.put(usual(0)); s.records.whole.Len() > 0 {
+		t.Error("the replaced record stays in memory")
+	}
+}
+
 // TestRecordSet compares the set and its indexes with a map, also in a copy that later changes must not reach.
 func TestRecordSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
