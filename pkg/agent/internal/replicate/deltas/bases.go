@@ -21,8 +21,8 @@ const (
 	configWait = 3 * time.Second
 )
 
-// bases returns the layers of this site's registry from which a blob has most likely come, the best first. It waits
-// for the config of the new image until a time.
+// bases returns the layers in this site's registry that are probably older versions of a blob, the best first.
+// until is the deadline for fetching the config of the new image.
 func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time) (found []layerdelta.Blob) {
 	repo, local := req.Repository, s.Content.Local
 	images, _ := layerdelta.Images(req.Root, func(digest string) ([]byte, error) {
@@ -35,7 +35,7 @@ func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time)
 		return nil
 	}
 	next := images[at]
-	for _, root := range s.held(req) {
+	for _, root := range s.localImages(req) {
 		olds, _ := layerdelta.Images(root, func(digest string) ([]byte, error) {
 			if has, err := local.Store.MayHold(repo, digest); !has {
 				return nil, err
@@ -53,7 +53,7 @@ func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time)
 			if base == target || slices.Contains(found, base) {
 				continue
 			}
-			if size, has := s.sizeHere(ctx, repo, base.Digest); has && size == base.Size && size > 0 {
+			if size, has := s.localSize(ctx, repo, base.Digest); has && size == base.Size && size > 0 {
 				if found = append(found, base); len(found) == maxBases {
 					return found
 				}
@@ -63,8 +63,8 @@ func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time)
 	return found
 }
 
-// held returns the other images that this site has of a repository: those of the same tag, and then the newest first.
-func (s *Site) held(req transfer.Request) (roots []string) {
+// localImages returns the other images that this site has of a repository: those of the same tag, and then the newest first.
+func (s *Site) localImages(req transfer.Request) (roots []string) {
 	snap := s.Content.Desired.Catalog()
 	records := slices.DeleteFunc(slices.Collect(snap.Repository(req.Repository)), func(rec *catalogv1.Record) bool {
 		return catalog.Tombstone(rec) || catalog.SignedDigest(rec.GetTag()) != ""

@@ -1,4 +1,4 @@
-// Package deltas lets an update cost the link only what has changed. DESIGN.md has the model.
+// Package deltas sends a layer as its difference from an older one. DESIGN.md has the model.
 package deltas
 
 import (
@@ -23,10 +23,10 @@ import (
 const (
 	// maxWorkers bounds the threads for one delta, and with them its memory.
 	maxWorkers = 4
-	// spareDisk is the space that temporary files leave on the disk of the agent's databases.
+	// spareDisk is the space that temporary files must leave free on the disk of the agent's databases.
 	spareDisk = 1 << 30
-	// remembered bounds the offers and the failures that are kept.
-	remembered = 4096
+	// maxCached bounds the offers and the failures that are kept.
+	maxCached = 4096
 )
 
 // Deps are the parts that a Site needs.
@@ -44,19 +44,19 @@ type Deps struct {
 // content, and all else is found again after a restart.
 type Site struct {
 	Deps
-	scratch  layerdelta.Scratch
-	lanes    lanes
-	guessing chan struct{} // bounds the estimates at a time
-	rebuilds *prometheus.CounterVec
-	made     *prometheus.CounterVec
+	scratch    layerdelta.Scratch
+	lanes      lanes
+	estimating chan struct{} // limits concurrent estimates
+	rebuilds   *prometheus.CounterVec
+	made       *prometheus.CounterVec
 
 	ctx  context.Context // of the jobs
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
 	mu     sync.Mutex
-	offers map[name]*offer
-	failed map[string]time.Time // when a delta did not give its target, by the target's digest
+	offers map[offerKey]*offer
+	failed map[string]time.Time // when the rebuild of a layer last failed, by its digest
 }
 
 // New returns the deltas of a site. Close must follow.
@@ -69,7 +69,7 @@ func New(d Deps) (*Site, error) {
 		return c
 	}
 	s := &Site{
-		Deps: d, guessing: make(chan struct{}, 2), offers: map[name]*offer{}, failed: map[string]time.Time{},
+		Deps: d, estimating: make(chan struct{}, 2), offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
 		rebuilds: counter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
 			resultRebuilt, resultFailed, resultNoBase, resultNoOffer, resultNoGain),
 		made: counter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",
@@ -105,8 +105,8 @@ func (s *Site) Close() {
 
 func workers() int { return min(runtime.GOMAXPROCS(0), maxWorkers) }
 
-// sizeHere returns the size of a blob, if this site knows that a repository of its registry has it.
-func (s *Site) sizeHere(ctx context.Context, repo, digest string) (size int64, has bool) {
+// localSize returns the size of a blob, if this site knows that a repository of its registry has it.
+func (s *Site) localSize(ctx context.Context, repo, digest string) (size int64, has bool) {
 	local := s.Content.Local
 	if has, err := local.Store.HasBlob(repo, digest); err != nil || !has || local.Registry == nil {
 		return 0, false
@@ -133,8 +133,8 @@ func (s *Site) unpack(ctx context.Context, repo string, base layerdelta.Blob) (l
 }
 
 // head returns the first bytes of a blob of the registry.
-func (s *Site) head(ctx context.Context, repo string, b layerdelta.Blob, most int64) ([]byte, error) {
-	head := make([]byte, min(b.Size, most))
+func (s *Site) head(ctx context.Context, repo string, b layerdelta.Blob, limit int64) ([]byte, error) {
+	head := make([]byte, min(b.Size, limit))
 	r, err := s.Content.OpenBlob(ctx, repo, b.Digest, 0, int64(len(head)))
 	if err != nil {
 		return nil, err

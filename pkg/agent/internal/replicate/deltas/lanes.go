@@ -30,8 +30,8 @@ type job struct {
 
 func (l *lanes) queue(j *job) *[]*job { return &l.queues[min(j.cost/longJob, 1)] }
 
-// placeOf returns where a job is in its queue, or where it would go.
-func placeOf(queue []*job, j *job) int {
+// positionOf returns where a job is in its queue, or where it would go.
+func positionOf(queue []*job, j *job) int {
 	if i := slices.Index(queue, j); i >= 0 {
 		return i
 	}
@@ -45,7 +45,7 @@ func placeOf(queue []*job, j *job) int {
 // run calls fn when it is the turn of a job.
 func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
-	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, placeOf(queue, j), j) })
+	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
 	defer l.change(j, func(queue []*job) []*job {
 		took := time.Since(j.began).Seconds() / j.cost.Seconds()
 		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.pace()) {
@@ -74,13 +74,13 @@ func (l *lanes) change(j *job, edit func([]*job) []*job) {
 
 func (l *lanes) pace() float64 { return cmp.Or(l.slowness, 1) }
 
-// until returns how long it takes until a job has ended, with those before it. A job that is overdue is expected to take
-// longer and longer.
+// until estimates the time until a job ends, including the jobs before it. A running job is expected to need at
+// least another quarter of the time that it has run.
 func (l *lanes) until(j *job) (sum time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	queue := *l.queue(j)
-	for _, one := range append(slices.Clone(queue[:placeOf(queue, j)]), j) {
+	for _, one := range append(slices.Clone(queue[:positionOf(queue, j)]), j) {
 		takes := time.Duration(float64(one.cost) * l.pace())
 		if !one.began.IsZero() {
 			takes = max(takes-time.Since(one.began), time.Since(one.began)/4)
@@ -90,8 +90,9 @@ func (l *lanes) until(j *job) (sum time.Duration) {
 	return sum
 }
 
-// forget lets what a busy hour has taught fade. Otherwise no job would run again that could correct it.
-func (l *lanes) forget() {
+// decay moves the measured slowness back towards 1. Otherwise, after a busy hour, no delta would seem to pay,
+// and no job would run that could correct the measurement.
+func (l *lanes) decay() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.slowness > 1 {

@@ -20,20 +20,20 @@ import (
 )
 
 const (
-	// unwantedAfter is the time without a request after which a delta is no longer made.
-	unwantedAfter = time.Minute
-	// refusalLasts is how long a delta that could not be made is not tried again.
-	refusalLasts = 10 * time.Minute
+	// idleTimeout is the time without a request after which a build is cancelled.
+	idleTimeout = time.Minute
+	// makeBackoff is the wait before a failed build is tried again.
+	makeBackoff = 10 * time.Minute
 )
 
 var errUnwanted = errors.New("nobody asks for it any more")
 
-// making is the work on one delta at this site, for all who ask. It makes an estimate, waits until somebody wants the
-// delta, and makes it.
-type making struct {
-	guessed, ended chan struct{}
-	wanted         chan transferv1.Priority
-	idle           *time.Timer // ends the work
+// build is the work on one delta, shared by all callers. It estimates the delta, waits until a caller wants it,
+// and then makes it.
+type build struct {
+	estimated, ended chan struct{}
+	wanted           chan transferv1.Priority
+	idle             *time.Timer // ends the work
 
 	// Site.mu guards the rest.
 	estimate layerdelta.Estimate
@@ -44,22 +44,22 @@ type making struct {
 
 // offerOwn answers a request for a delta whose two blobs are here.
 func (s *Site) offerOwn(
-	ctx context.Context, n name, base layerdelta.Blob, req *transferv1.OfferDeltaRequest,
+	ctx context.Context, key offerKey, base layerdelta.Blob, req *transferv1.OfferDeltaRequest,
 ) (*transferv1.OfferDeltaResponse, error) {
-	o := s.begin(n, base, req.GetPurpose().GetRoot())
-	m := o.making
-	until, poll := m.guessed, time.NewTimer(longPoll)
+	o := s.begin(key, base, req.GetPurpose().GetRoot())
+	b := o.build
+	until, poll := b.estimated, time.NewTimer(longPoll)
 	defer poll.Stop()
 	if req.GetMake() {
-		until = m.ended
+		until = b.ended
 		select {
-		case m.wanted <- req.GetPriority():
+		case b.wanted <- req.GetPriority():
 		default:
 		}
 	}
 	select {
 	case <-until:
-	case <-m.ended:
+	case <-b.ended:
 	case <-poll.C:
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
@@ -69,56 +69,57 @@ func (s *Site) offerOwn(
 	switch {
 	case o.answer != nil:
 		return o.answer, nil
-	case m.err != nil:
-		return nil, fmt.Errorf("%w: %s can't make the delta: %v", transfer.ErrNotFound, s.Config.Site, m.err)
-	case m.estimate.Tar == 0:
+	case b.err != nil:
+		return nil, fmt.Errorf("%w: %s can't make the delta: %v", transfer.ErrNotFound, s.Config.Site, b.err)
+	case b.estimate.Tar == 0:
 		return nil, fmt.Errorf("%w: %s is too busy for a delta", transfer.ErrNotFound, s.Config.Site)
 	}
-	j := m.job
+	j := b.job
 	if j == nil {
-		j = &job{priority: req.GetPriority(), cost: m.estimate.Make}
+		j = &job{priority: req.GetPriority(), cost: b.estimate.Make}
 	}
 	return &transferv1.OfferDeltaResponse{
-		Size: m.estimate.Size, WaitSeconds: s.lanes.until(j).Seconds(), RebuildSeconds: m.estimate.Rebuild.Seconds(),
+		Size: b.estimate.Size, WaitSeconds: s.lanes.until(j).Seconds(), RebuildSeconds: b.estimate.Rebuild.Seconds(),
 	}, nil
 }
 
-// begin returns the offer of a delta that is being made here or was refused lately, and otherwise starts to make it.
-func (s *Site) begin(n name, base layerdelta.Blob, root string) *offer {
+// begin returns the offer for a delta. It starts a build, unless one is running, has its result in the spool, or
+// has failed recently.
+func (s *Site) begin(key offerKey, base layerdelta.Blob, root string) *offer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if o := s.offers[n]; o != nil && o.making != nil {
-		m := o.making
-		if m.endedAt.IsZero() {
-			m.idle.Reset(unwantedAfter)
+	if o := s.offers[key]; o != nil && o.build != nil {
+		b := o.build
+		if b.endedAt.IsZero() {
+			b.idle.Reset(idleTimeout)
 			return o
 		}
-		if o.answer != nil && s.isSpooled(o.answer) || m.err != nil && m.err != errUnwanted && time.Since(m.endedAt) < refusalLasts {
+		if o.answer != nil && s.isSpooled(o.answer) || b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff {
 			return o
 		}
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	m := &making{
-		guessed: make(chan struct{}), ended: make(chan struct{}), wanted: make(chan transferv1.Priority, 1),
-		idle: time.AfterFunc(unwantedAfter, func() { cancel(errUnwanted) }),
+	b := &build{
+		estimated: make(chan struct{}), ended: make(chan struct{}), wanted: make(chan transferv1.Priority, 1),
+		idle: time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
-	o := &offer{making: m}
-	s.remember(n, o)
+	o := &offer{build: b}
+	s.remember(key, o)
 	work := func() {
-		answer, err := s.work(ctx, n, base, m)
+		answer, err := s.work(ctx, key, base, b)
 		if ctx.Err() != nil && err != nil {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
-		if err == nil && s.Content.Desired.Catalog().Purged(n.repository, root) { // the purge may have looked before
+		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, root) { // it was purged meanwhile
 			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
 			answer, err = nil, errUnwanted
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		m.idle.Stop()
-		o.answer, m.err, m.endedAt = answer, err, time.Now()
-		close(m.ended)
+		b.idle.Stop()
+		o.answer, b.err, b.endedAt = answer, err, time.Now()
+		close(b.ended)
 	}
 	if s.ctx.Err() != nil { // Close does not wait for it, and it ends at once
 		go work()
@@ -128,75 +129,77 @@ func (s *Site) begin(n name, base layerdelta.Blob, root string) *offer {
 	return o
 }
 
-func (s *Site) work(ctx context.Context, n name, base layerdelta.Blob, m *making) (answer *transferv1.OfferDeltaResponse, err error) {
-	estimate, err := s.guess(ctx, n, base)
+func (s *Site) work(ctx context.Context, key offerKey, base layerdelta.Blob, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
+	estimate, err := s.estimate(ctx, key, base)
 	if err != nil {
 		return nil, err
 	}
-	s.lanes.forget()
+	s.lanes.decay()
 	s.mu.Lock()
-	m.estimate = estimate
+	b.estimate = estimate
 	s.mu.Unlock()
-	close(m.guessed)
+	close(b.estimated)
 	j := &job{cost: estimate.Make}
 	select {
-	case j.priority = <-m.wanted:
+	case j.priority = <-b.wanted:
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
 	s.mu.Lock()
-	m.job = j
+	b.job = j
 	s.mu.Unlock()
 	err = s.lanes.run(ctx, j, func() (err error) {
-		answer, err = s.make(ctx, n, base)
+		answer, err = s.make(ctx, key, base)
 		return err
 	})
 	switch {
 	case err == nil:
 		s.made.WithLabelValues(resultMade).Inc()
-		s.Logger.Debug("made a delta", "target", n.Target, "size", n.TargetSize, "delta", answer.GetSize(),
+		s.Logger.Debug("made a delta", "target", key.Target, "size", key.TargetSize, "delta", answer.GetSize(),
 			"estimate", estimate.Size, "builder", estimate.Builder, "took", time.Since(j.began), "nominal", j.cost)
 	case ctx.Err() != nil:
 		s.made.WithLabelValues(resultUnwanted).Inc()
 	default:
 		s.made.WithLabelValues(resultFailed).Inc()
-		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", n.repository,
-			"digest", n.Target, "base", n.Base, "error", err)
+		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", key.repository,
+			"digest", key.Target, "base", key.Base, "error", err)
 	}
 	return answer, err
 }
 
-func (s *Site) guess(ctx context.Context, n name, base layerdelta.Blob) (e layerdelta.Estimate, err error) {
+func (s *Site) estimate(ctx context.Context, key offerKey, base layerdelta.Blob) (e layerdelta.Estimate, err error) {
 	select {
-	case s.guessing <- struct{}{}:
-		defer func() { <-s.guessing }()
+	case s.estimating <- struct{}{}:
+		defer func() { <-s.estimating }()
 	case <-ctx.Done():
 		return e, context.Cause(ctx)
 	}
-	old, err := s.head(ctx, n.repository, base, layerdelta.BaseHead)
+	old, err := s.head(ctx, key.repository, base, layerdelta.BaseHead)
 	if err != nil {
 		return e, err
 	}
-	next, err := s.head(ctx, n.repository, layerdelta.Blob{Digest: n.Target, Size: n.TargetSize}, layerdelta.TargetHead)
+	next, err := s.head(ctx, key.repository, layerdelta.Blob{Digest: key.Target, Size: key.TargetSize}, layerdelta.TargetHead)
 	if err != nil {
 		return e, err
 	}
-	if e, err = layerdelta.Guess(ctx, old, next, n.TargetSize, recompress.Set(n.Libraries)); e.Tar > s.scratch.Limit {
+	if e, err = layerdelta.Guess(ctx, old, next, key.TargetSize, recompress.Set(key.Libraries)); e.Tar > s.scratch.Limit {
 		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, e.Tar)
 	}
 	return e, err
 }
 
 // make makes a delta, and puts it into the spool.
-func (s *Site) make(ctx context.Context, n name, base layerdelta.Blob) (*transferv1.OfferDeltaResponse, error) {
-	tar, err := s.unpack(ctx, n.repository, base)
+func (s *Site) make(ctx context.Context, key offerKey, base layerdelta.Blob) (*transferv1.OfferDeltaResponse, error) {
+	tar, err := s.unpack(ctx, key.repository, base)
 	if err != nil {
 		return nil, err
 	}
 	defer tar.Close()
-	open := func() (io.ReadCloser, error) { return s.Content.OpenBlob(ctx, n.repository, n.Target, 0, n.TargetSize) }
+	open := func() (io.ReadCloser, error) {
+		return s.Content.OpenBlob(ctx, key.repository, key.Target, 0, key.TargetSize)
+	}
 	delta, err := layerdelta.Make(ctx, tar, open, layerdelta.Options{
-		Target: n.Target, Libraries: recompress.Set(n.Libraries), Workers: workers(), Scratch: s.scratch.File,
+		Target: key.Target, Libraries: recompress.Set(key.Libraries), Workers: workers(), Scratch: s.scratch.File,
 		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
 	if err != nil {

@@ -13,14 +13,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// negotiate sets the base and the offer. The offer is that of a delta that is made, unless it does not pay. waited is
-// the time that it took to find the bases.
+// negotiate chooses a base, and gets an offer for it. If a delta can pay, it waits until the source has made it.
+// waited is the time that it took to find the bases.
 func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited time.Duration) (err error) {
 	began := time.Now()
-	// On a busy link each answer waits behind content. A delta that is offered after the layer could have come gains no time.
+	// On a busy link each answer waits behind content. So wait no longer than the whole layer would take.
 	own, others := a.Left()
 	for _, base := range bases {
-		offer, err := a.askInTime(ctx, base, false, began.Add(min(a.slack(), a.onLink(own+others)-waited)))
+		offer, err := a.requestOffer(ctx, base, false, began.Add(min(a.slack(), a.transferTime(own+others)-waited)))
 		if err != nil {
 			return err
 		}
@@ -36,14 +36,14 @@ func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited
 		due = due.Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
 	}
 	for err == nil && a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
-		a.offer, err = a.askInTime(ctx, a.base, true, due)
+		a.offer, err = a.requestOffer(ctx, a.base, true, due)
 	}
 	return err
 }
 
-// askInTime returns the offer of the source, or nil if it has none. With "auto", the layer is requested from a due time
-// on, until the answer comes.
-func (a *attempt) askInTime(ctx context.Context, base layerdelta.Blob, makeIt bool, due time.Time) (
+// requestOffer returns the offer of the source, or nil if it has none. With "auto", it downloads the layer while
+// the answer is overdue.
+func (a *attempt) requestOffer(ctx context.Context, base layerdelta.Blob, makeIt bool, due time.Time) (
 	*transferv1.OfferDeltaResponse, error) {
 	for again := false; ; again = true {
 		var offer *transferv1.OfferDeltaResponse
@@ -56,7 +56,7 @@ func (a *attempt) askInTime(ctx context.Context, base layerdelta.Blob, makeIt bo
 		if err != nil || again || !errors.Is(refusal, transfer.ErrUnavailable) {
 			return offer, err
 		}
-		// Something is away. If that keeps the layer away too, a later attempt can still use a delta.
+		// A source is unavailable. If the layer is unavailable too, fail now: a later attempt can still use a delta.
 		before, _ := a.Left()
 		if err := a.Download(ctx, func() bool { left, _ := a.Left(); return left < before }); err != nil {
 			return nil, err

@@ -18,24 +18,25 @@ import (
 const (
 	// longPoll is how long a caller waits for a delta that is being made, before it gets a new estimate.
 	longPoll = 10 * time.Second
-	// askTimeout bounds a request to a source, which may ask its own.
+	// askTimeout bounds a request to a source, which may forward it.
 	askTimeout = time.Minute
 )
 
-// name identifies a delta. With the repository in it, nobody learns anything about a base in another one.
-type name struct {
+// offerKey identifies a delta. It includes the repository, so that a caller learns nothing about the blobs of
+// other repositories.
+type offerKey struct {
 	repository string
 	transfer.Delta
 }
 
-func nameOf(p *transferv1.Purpose, d *transferv1.Delta) name {
-	return name{p.GetRepository(), transfer.DeltaOf(d)}
+func keyOf(p *transferv1.Purpose, d *transferv1.Delta) offerKey {
+	return offerKey{p.GetRepository(), transfer.DeltaOf(d)}
 }
 
 // offer is what this site knows of a delta. Site.mu guards it.
 type offer struct {
 	answer *transferv1.OfferDeltaResponse // with a digest; nil: the delta is not made yet
-	making *making                        // nil: the delta comes from further up
+	build  *build                         // nil: the delta comes from further up
 }
 
 // Offer implements transfer.Deltas.
@@ -43,29 +44,29 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if s.Config.Delta == "never" {
 		return nil, fmt.Errorf("%w: %s has no deltas", transfer.ErrNotFound, s.Config.Site)
 	}
-	n := nameOf(req.GetPurpose(), req.GetDelta())
-	if answer := s.known(n); answer != nil && s.isSpooled(answer) {
+	key := keyOf(req.GetPurpose(), req.GetDelta())
+	if answer := s.known(key); answer != nil && s.isSpooled(answer) {
 		return answer, nil
 	}
-	if size, hasBase := s.sizeHere(ctx, n.repository, n.Base); hasBase && size > 0 {
-		if has, err := s.Content.StatBlob(ctx, n.repository, n.Target); err == nil && has == n.TargetSize {
-			return s.offerOwn(ctx, n, layerdelta.Blob{Digest: n.Base, Size: size}, req)
+	if size, hasBase := s.localSize(ctx, key.repository, key.Base); hasBase && size > 0 {
+		if has, err := s.Content.StatBlob(ctx, key.repository, key.Target); err == nil && has == key.TargetSize {
+			return s.offerOwn(ctx, key, layerdelta.Blob{Digest: key.Base, Size: size}, req)
 		} else if s.Config.Headquarters() { // another member may have it, or this one in a moment
-			return nil, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, n.Target)
+			return nil, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, key.Target)
 		}
 	}
 	answer, err := s.forward(ctx, req)
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.remember(n, &offer{answer: answer})
+		s.remember(key, &offer{answer: answer})
 	}
 	return answer, err
 }
 
 // Confirm implements transfer.Deltas.
 func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err error) {
-	answer := s.known(nameOf(req.GetPurpose(), req.GetDelta()))
+	answer := s.known(keyOf(req.GetPurpose(), req.GetDelta()))
 	if answer.GetDigest() != req.GetDigest() { // another member has offered it, or this one before a restart
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
 			Caller: req.GetCaller(), Purpose: req.GetPurpose(), Delta: req.GetDelta(),
@@ -78,10 +79,10 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 }
 
 // known returns the last offer of a delta that is made, or nil.
-func (s *Site) known(n name) *transferv1.OfferDeltaResponse {
+func (s *Site) known(key offerKey) *transferv1.OfferDeltaResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if o := s.offers[n]; o != nil {
+	if o := s.offers[key]; o != nil {
 		return o.answer
 	}
 	return nil
@@ -92,22 +93,22 @@ func (s *Site) isSpooled(answer *transferv1.OfferDeltaResponse) bool {
 	return err == nil && st.Committed
 }
 
-// remember keeps an offer, if necessary instead of any other. The caller holds mu.
-func (s *Site) remember(n name, o *offer) {
+// remember caches an offer. If the cache is full, it evicts a random one. The caller holds mu.
+func (s *Site) remember(key offerKey, o *offer) {
 	for other := range s.offers {
-		if len(s.offers) < remembered {
+		if len(s.offers) < maxCached {
 			break
 		}
 		delete(s.offers, other)
 	}
-	s.offers[n] = o
+	s.offers[key] = o
 }
 
 // forward asks the site through which this one would fetch the target. A member's request leaves the group, so no
 // request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
-	p, fellow := req.GetPurpose(), req.GetCaller().GetGroup() == s.Config.Group
-	if fellow && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
+	p, fromMember := req.GetPurpose(), req.GetCaller().GetGroup() == s.Config.Group
+	if fromMember && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
 		return nil, fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
 	}
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
@@ -122,7 +123,7 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 	}
 	all := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
-		if !src.ReadThrough || fellow && !src.Upstream {
+		if !src.ReadThrough || fromMember && !src.Upstream {
 			continue
 		}
 		answer, err := s.askSource(ctx, src, req)

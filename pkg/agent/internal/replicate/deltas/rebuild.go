@@ -16,16 +16,16 @@ import (
 )
 
 const (
-	// With "auto", a delta is used only if the layer is then expected at most tolerated times as late.
-	tolerated = 1.1
+	// With "auto", maxSlowdown limits how much later a layer may arrive as a delta.
+	maxSlowdown = 1.1
 	// With "auto", no delta is requested for a layer that crosses the link within shortTransfer, or at more than
 	// fastLink bytes per second. No processor rebuilds layers that fast.
 	shortTransfer = 150 * time.Millisecond
 	fastLink      = 25 << 20
-	// leastSlack is how much later than planned any step may end.
-	leastSlack = 500 * time.Millisecond
-	// failureLasts is how long a layer travels whole after a delta did not give it.
-	failureLasts = 24 * time.Hour
+	// minSlack is the delay that every step is allowed.
+	minSlack = 500 * time.Millisecond
+	// rebuildBackoff is how long a layer is fetched whole after its rebuild has failed.
+	rebuildBackoff = 24 * time.Hour
 )
 
 // attempt is one attempt to rebuild a layer with the help of one source.
@@ -40,7 +40,7 @@ type attempt struct {
 // Rebuild is the Rebuild of transfer.FetcherConfig.
 func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	s.mu.Lock()
-	failed := time.Since(s.failed[r.Request.Digest]) < failureLasts
+	failed := time.Since(s.failed[r.Request.Digest]) < rebuildBackoff
 	s.mu.Unlock()
 	if failed || s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
 		return nil
@@ -61,7 +61,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 		a.rate = a.KnownRate()
 	}
 	if own, others := a.Left(); a.rate > 0 { // see negotiate
-		wait = min(wait, a.onLink(own+others))
+		wait = min(wait, a.transferTime(own+others))
 	}
 	bases := a.bases(ctx, a.Request, began.Add(wait))
 	waited := time.Since(began)
@@ -72,7 +72,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 		if a.rate, err = a.LinkRate(ctx); err != nil {
 			return "", err
 		}
-		if own, _ := a.Left(); a.rate == 0 || a.rate > fastLink || a.onLink(own) < shortTransfer {
+		if own, _ := a.Left(); a.rate == 0 || a.rate > fastLink || a.transferTime(own) < shortTransfer {
 			return resultNoGain, nil
 		}
 	}
@@ -83,20 +83,20 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	case a.offer == nil && own > 0:
 		return resultNoOffer, nil
 	case !a.pays(a.offer.GetSize()):
-		a.lanes.forget()
+		a.lanes.decay()
 		return resultNoGain, nil
 	}
 	return a.apply(ctx)
 }
 
-func (a *attempt) onLink(bytes int64) time.Duration {
+func (a *attempt) transferTime(bytes int64) time.Duration {
 	return seconds(float64(bytes) / float64(max(a.rate, 1)))
 }
 
 // slack is how much later than planned a step may end.
 func (a *attempt) slack() time.Duration {
 	own, others := a.Left()
-	return leastSlack + a.onLink(own/10+others)
+	return minSlack + a.transferTime(own/10+others)
 }
 
 func (a *attempt) delta(base layerdelta.Blob) transfer.Delta {
@@ -105,17 +105,23 @@ func (a *attempt) delta(base layerdelta.Blob) transfer.Delta {
 	}
 }
 
-// pays reports whether the offered delta is better than the rest of the layer, if it has some size.
+// pays reports whether the offered delta, at the given size, is better than fetching the rest of the layer.
 func (a *attempt) pays(size int64) bool {
 	own, others := a.Left()
 	if st, err := a.Content.Local.Store.Spool().Stat(a.offer.GetDigest()); err == nil {
 		size -= st.Received
 	}
-	if float64(size) >= layerdelta.Worthwhile*float64(own) {
+	return a.beatsLayer(size, own, others, seconds(a.offer.GetWaitSeconds())+a.lanes.until(a.job()))
+}
+
+// beatsLayer reports whether a delta saves enough bytes, and arrives soon enough. layer is the number of bytes that
+// the layer still lacks, others is that of the blobs that share the link, and compute is the time to make and apply
+// the delta.
+func (a *attempt) beatsLayer(delta, layer, others int64, compute time.Duration) bool {
+	if float64(delta) >= layerdelta.Worthwhile*float64(layer) {
 		return false
 	}
-	return a.rate == 0 || float64(seconds(a.offer.GetWaitSeconds())+a.onLink(size)+a.lanes.until(a.job())) <=
-		tolerated*float64(a.onLink(own+others))
+	return a.rate == 0 || float64(compute+a.transferTime(delta)) <= maxSlowdown*float64(a.transferTime(layer+others))
 }
 
 func (a *attempt) job() *job {
@@ -127,7 +133,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
 	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
-		baseErr = a.inTime(ctx, a.onLink(a.offer.GetSize())+a.job().cost/2, func(ctx context.Context) (err error) {
+		baseErr = a.runUnlessBehind(ctx, a.transferTime(a.offer.GetSize())+a.job().cost/2, func(ctx context.Context) (err error) {
 			tar, err = a.unpack(ctx, a.Request.Repository, a.base)
 			return err
 		})
@@ -141,7 +147,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	}
 	var saved int64
 	if j := a.job(); err == nil {
-		err = a.inTime(ctx, a.lanes.until(j), func(ctx context.Context) error {
+		err = a.runUnlessBehind(ctx, a.lanes.until(j), func(ctx context.Context) error {
 			return a.lanes.run(ctx, j, func() (err error) {
 				saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
 					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w, workers())
@@ -166,7 +172,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.failed) >= remembered {
+	if len(a.failed) >= maxCached {
 		clear(a.failed)
 	}
 	a.failed[a.Request.Digest] = time.Now()
@@ -175,16 +181,16 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 
 var errBehind = errors.New("the link is faster than the processor")
 
-// inTime calls step. With "auto", it ends the step when that has fallen behind the link by more than the time that was
-// planned for it. What it has rebuilt is kept.
-func (a *attempt) inTime(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
+// runUnlessBehind calls step. With "auto", it cancels the step when that lags behind a plain download by more
+// than the planned time. The bytes that were rebuilt are kept.
+func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	began := time.Now()
 	before, _ := a.Left()
 	go func() {
-		for a.rate > 0 && wait.Sleep(ctx, leastSlack/2) {
-			if left, _ := a.Left(); time.Since(began)-a.onLink(before-left) > planned+a.slack() {
+		for a.rate > 0 && wait.Sleep(ctx, minSlack/2) {
+			if left, _ := a.Left(); time.Since(began)-a.transferTime(before-left) > planned+a.slack() {
 				cancel(errBehind)
 			}
 		}

@@ -26,8 +26,8 @@ import (
 // codes.NotFound means that the image is unknown.
 func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
-	var had *catalogv1.Record
-	var referrers []*catalogv1.Descriptor // that had lists for the image
+	var former *catalogv1.Record          // a record that once had the image
+	var referrers []*catalogv1.Descriptor // of the image in that record
 	for rec := range snap.Repository(pin.Repository) {
 		for _, t := range catalog.Images(rec) {
 			switch {
@@ -35,11 +35,11 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
 				return t, nil
 			case len(t.Referrers) >= len(referrers):
-				had, referrers = rec, t.Referrers
+				former, referrers = rec, t.Referrers
 			}
 		}
-		if had == nil && slices.Contains(rec.GetHistory(), digest) {
-			had = rec
+		if former == nil && slices.Contains(rec.GetHistory(), digest) {
+			former = rec
 		}
 	}
 	if snap.Purged(pin.Repository, digest) {
@@ -53,12 +53,12 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 			failure = cmp.Or(failure, err)
 		}
 	}
-	if image.Descriptor == nil && had != nil {
-		image.Descriptor = r.findBelow(ctx, had, digest)
+	if image.Descriptor == nil && former != nil {
+		image.Descriptor = r.findBelow(ctx, former, digest)
 	}
 	for _, d := range referrers {
 		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
-		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, had, d.GetDigest()) != nil {
+		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former, d.GetDigest()) != nil {
 			image.Referrers = append(image.Referrers, d)
 		}
 	}
@@ -67,9 +67,9 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 		return image, nil
 	case failure != nil:
 		return image, failure
-	case had != nil:
+	case former != nil:
 		return image, status.Errorf(codes.FailedPrecondition, "%s had this image, but no registry that answers, at "+
-			"headquarters or below, still has all of it; push it again", catalog.RefOf(had))
+			"headquarters or below, still has all of it; push it again", catalog.RefOf(former))
 	}
 	return image, status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s", pin,
 		overview.HostHint(pin))
@@ -125,9 +125,9 @@ func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (cat
 
 // findBelow returns a root that a record had, or nil unless the sites below still have all of it. Headquarters then
 // fetches it from there, like any content that it has lost.
-func (p *Pinner) findBelow(ctx context.Context, had *catalogv1.Record, digest string) *catalogv1.Descriptor {
-	repo := had.GetRepository()
-	purpose := &transferv1.Purpose{Repository: repo, Tag: had.GetTag(), Revision: had.GetRevision(), Root: digest}
+func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest string) *catalogv1.Descriptor {
+	repo := former.GetRepository()
+	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
 	get := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
 		return registry.Manifest(m), err
@@ -142,7 +142,7 @@ func (p *Pinner) findBelow(ctx context.Context, had *catalogv1.Record, digest st
 		return nil
 	}
 	for _, b := range closure.Blobs {
-		found, _ := p.Sites.FindBelow(ctx, transfer.Request{Repository: repo, Tag: had.GetTag(), Revision: had.GetRevision(),
+		found, _ := p.Sites.FindBelow(ctx, transfer.Request{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(),
 			Root: digest, Digest: b.GetDigest(), Size: b.GetSize()})
 		if len(found) == 0 {
 			return nil

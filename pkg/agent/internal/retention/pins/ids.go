@@ -25,10 +25,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// idsAtOnce is how many image IDs are pinned at a time. Their changes share entries of the log.
-const idsAtOnce = 16
+// parallelIDs is how many image IDs are pinned at a time. Their changes share entries of the log.
+const parallelIDs = 16
 
-// repository is one of the catalog, under which an image ID may be known.
+// repository is a repository of the catalog in which an image ID may be found.
 type repository struct {
 	name  string
 	whole func() map[string]string // see wholeImages
@@ -42,13 +42,13 @@ type repository struct {
 func (r *Request) PinIDs(
 	ctx context.Context, ids []string, groups []*adminv1.TreeGroup, send func(*adminv1.PublishResponse) error,
 ) (added []*adminv1.PublishResponse, err error) {
-	names, holders := r.names(ctx, groups), r.holders(ids)
+	names, matches := r.names(ctx, groups), r.matches(ids)
 	results := make([][]*adminv1.PublishResponse, len(ids))
 	var g errgroup.Group
-	g.SetLimit(idsAtOnce)
+	g.SetLimit(parallelIDs)
 	for i, id := range ids {
 		g.Go(func() error {
-			results[i] = r.pinID(ctx, id, names, holders)
+			results[i] = r.pinID(ctx, id, names, matches)
 			for _, res := range results[i] {
 				res.ImageId = id
 			}
@@ -67,32 +67,32 @@ func (r *Request) PinIDs(
 	return added, nil
 }
 
-// holding says how a repository has an image.
-type holding struct {
+// match is the image that an ID stands for in one repository.
+type match struct {
 	image string // the digest to pin
 	live  bool   // a tag or a pin has it now, so nothing should prevent a pin
 }
 
-// holders returns the repositories whose records have or had the digests of some IDs, by digest and repository. It
+// matches returns the repositories whose records have or had the digests of some IDs, by digest and repository. It
 // reads the catalog once for all of them.
-func (r *Request) holders(ids []string) map[string]map[string]holding {
-	holders := map[string]map[string]holding{}
+func (r *Request) matches(ids []string) map[string]map[string]match {
+	matches := map[string]map[string]match{}
 	for _, id := range ids {
 		if digest := pasted.Parse(id).Digest; registry.ValidDigest(digest) {
-			holders[digest] = map[string]holding{}
+			matches[digest] = map[string]match{}
 		}
 	}
-	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(holders))...) {
+	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo, all := rec.GetRepository(), images(rec)
 		for i, digest := range all {
-			if found := holders[digest]; found != nil {
+			if found := matches[digest]; found != nil {
 				live := i < len(all)-len(rec.GetHistory()) && !catalog.Tombstone(rec) && !catalog.Expired(rec) &&
 					r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
-				found[repo] = holding{digest, live || found[repo].live}
+				found[repo] = match{digest, live || found[repo].live}
 			}
 		}
 	}
-	return holders
+	return matches
 }
 
 // names returns the repositories of the catalog by each name that they have in any registry.
@@ -119,7 +119,7 @@ func (r *Request) names(ctx context.Context, groups []*adminv1.TreeGroup) map[st
 
 // pinID pins one image, and returns a response for each repository.
 func (r *Request) pinID(
-	ctx context.Context, id string, names map[string][]*repository, holders map[string]map[string]holding,
+	ctx context.Context, id string, names map[string][]*repository, matches map[string]map[string]match,
 ) []*adminv1.PublishResponse {
 	only := func(outcome, message string) []*adminv1.PublishResponse {
 		return []*adminv1.PublishResponse{{Outcome: outcome, Message: message}}
@@ -135,14 +135,14 @@ func (r *Request) pinID(
 	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
 		named = append(named, names["library/"+name.Repository]...)
 	}
-	found := maps.Clone(holders[name.Digest])
+	found := maps.Clone(matches[name.Digest])
 	// A runtime may report the manifest of its platform, while the pod names the index.
 	for _, repo := range slices.Concat(named, r.withConfigOf(name.Digest, names)) {
 		if _, has := found[repo.name]; !has && mayPublish(ctx, repo.name) == nil && repo.whole()[name.Digest] != "" {
-			found[repo.name] = holding{image: repo.whole()[name.Digest]}
+			found[repo.name] = match{image: repo.whole()[name.Digest]}
 		}
 	}
-	maps.DeleteFunc(found, func(repo string, _ holding) bool { return mayPublish(ctx, repo) != nil })
+	maps.DeleteFunc(found, func(repo string, _ match) bool { return mayPublish(ctx, repo) != nil })
 	var results []*adminv1.PublishResponse
 	if !slices.ContainsFunc(named, func(repo *repository) bool { return found[repo.name].image != "" }) {
 		results = r.pinUnrecorded(ctx, name, named)
@@ -150,7 +150,7 @@ func (r *Request) pinID(
 	if results = r.pinFound(ctx, found, results); len(results) > 0 {
 		return results
 	}
-	for _, repo := range named { // whatever it has
+	for _, repo := range named { // the answer must not reveal whether it has the image
 		if err := mayPublish(ctx, repo.name); err != nil {
 			return only(Failed, wording.Of(err))
 		}
@@ -166,18 +166,18 @@ func (r *Request) withConfigOf(digest string, names map[string][]*repository) (r
 		return nil
 	}
 	if p, err := registry.ParseManifest(registry.Manifest(m)); err == nil && len(p.Blobs) > 0 {
-		places, _ := r.Store.BlobRepositories(p.Blobs[0].GetDigest()) // they are only hints
-		for _, place := range places {
-			repos = append(repos, names[place]...)
+		localNames, _ := r.Store.BlobRepositories(p.Blobs[0].GetDigest()) // they are only hints
+		for _, name := range localNames {
+			repos = append(repos, names[name]...)
 		}
 	}
 	return repos
 }
 
-// pinFound pins an image in some repositories, and appends the responses to results. If the image is pinned somewhere,
-// it is no failure that a repository which once had it can't have it again.
+// pinFound pins an image in some repositories, and appends the responses to results. If one pin succeeds, the
+// repositories that have lost the image count as skipped instead of failed.
 func (r *Request) pinFound(
-	ctx context.Context, found map[string]holding, results []*adminv1.PublishResponse,
+	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {
 	var lost []*adminv1.PublishResponse
 	for _, repo := range slices.Sorted(maps.Keys(found)) {

@@ -1,6 +1,6 @@
 // Package pins publishes digests at headquarters: those that people name, those that clusters run, and those that are
 // pushed without a tag. It also ends pins whose time has passed. A pin is an ordinary record, so the other parts deliver
-// it. See ../refs/DESIGN.md.
+// it. See ../../site/refs/DESIGN.md.
 package pins
 
 import (
@@ -26,16 +26,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// What became of a request to pin an image, as in PublishResponse.outcome.
+// The outcomes of a request to pin an image, as in PublishResponse.outcome.
 const (
 	Pinned    = "pinned"
 	Extended  = "extended"
@@ -45,18 +45,27 @@ const (
 )
 
 const (
-	// slack is the part of the requested time by which a pin lasts longer. So a job that asks for the same time each night
-	// writes a new revision only now and then.
-	slack = 5
-	// maxTime bounds the requested time.
-	maxTime = 101 * 365 * 24 * time.Hour
+	// marginDivisor makes a pin last a fifth longer than requested. So a job that renews a pin each night rarely
+	// writes a new revision.
+	marginDivisor = 5
+	// maxDuration bounds the requested time.
+	maxDuration = 101 * 365 * 24 * time.Hour
 )
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+	IsRoot() bool
+	DiskTrouble() error
+}
 
 // Pinner pins digests. It owns the list of pushes that may have no tag, which is in the store.
 type Pinner struct {
 	Config    *config.Config
 	Env       *env.Env
-	Node      *member.Member
+	Node      Node
 	Registry  *local.Registry // nil at a witness
 	Store     naming.Store
 	Desired   *desired.View
@@ -78,17 +87,17 @@ type Pinner struct {
 // Request pins digests for one caller. It is safe for concurrent use.
 type Request struct {
 	*Pinner
-	actor string
-	time  time.Duration // 0: the pins do not end
+	actor    string
+	duration time.Duration // 0: the pins do not end
 	// showed returns the groups that showed each image by a rollout. It reads all archived rollouts.
 	showed func() map[catalog.Ref][]string
 }
 
-// Begin starts a request for pins that last at least some time, or without an end if that is 0.
+// Begin starts a request for pins with a minimum duration. With 0, the pins do not end.
 func (p *Pinner) Begin(actor string, least time.Duration) (*Request, error) {
 	snap := p.Node.Catalog()
 	switch {
-	case least < 0 || least > maxTime:
+	case least < 0 || least > maxDuration:
 		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", least)
 	case snap.Settings() == nil:
 		return nil, overview.NoSettings()
@@ -97,10 +106,10 @@ func (p *Pinner) Begin(actor string, least time.Duration) (*Request, error) {
 			"digests can't be pinned yet: upgrade all agents of headquarters")
 	}
 	showed := sync.OnceValue(func() map[catalog.Ref][]string { return showedByRollouts(p.Node.Catalog()) })
-	return &Request{Pinner: p, actor: actor, time: least, showed: showed}, nil
+	return &Request{Pinner: p, actor: actor, duration: least, showed: showed}, nil
 }
 
-// Pin makes the catalog have a pin, and returns its record and what has changed.
+// Pin creates or extends a pin, and returns its record and the outcome.
 func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, outcome string, err error) {
 	switch {
 	case !r.Desired.Publishes(catalog.Ref{Repository: ref.Repository}):
@@ -142,31 +151,31 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 
 func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
 	snap := r.Node.Catalog()
-	held, _ := snap.Get(ref)
-	pin, outcome := &catalogv1.Pin{Until: catalog.PinnedUntil(held)}, Pinned
-	if catalog.TagDigest(held) == "" {
+	existing, _ := snap.Get(ref)
+	pin, outcome := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}, Pinned
+	if catalog.TagDigest(existing) == "" {
 		pin.Groups, pin.AllGroups = r.approved(snap, ref)
 	}
 	var least, until *timestamppb.Timestamp
-	if r.time > 0 {
-		least, until = timestamppb.New(time.Now().Add(r.time)), timestamppb.New(time.Now().Add(r.time+r.time/slack))
+	if r.duration > 0 {
+		least, until = timestamppb.New(time.Now().Add(r.duration)), timestamppb.New(time.Now().Add(r.duration+r.duration/marginDivisor))
 	}
 	switch {
-	case !catalog.IsPin(held):
+	case !catalog.IsPin(existing):
 		pin.Until = until
 	case pin.Until != nil && (least == nil || pin.Until.AsTime().Before(least.AsTime())):
 		pin.Until, outcome = until, Extended
-	case catalog.LacksGroups(held, pin) && snap.ActiveRollout(ref) == nil:
+	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
 		outcome = Extended
 	default:
-		return held, Unchanged, nil
+		return existing, Unchanged, nil
 	}
 	image, err := r.find(ctx, snap, ref)
 	if err != nil {
 		return nil, "", err
 	}
 	// The change has no origin, since no registry has the tag yet.
-	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{Expect: held.GetRevision(), Repository: ref.Repository,
+	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{Expect: existing.GetRevision(), Repository: ref.Repository,
 		Tag: ref.Tag, Target: image.Descriptor, Referrers: image.Referrers, Pin: pin}, r.actor)
 	if err == nil && outcome == Pinned {
 		r.Events.Normal("Published", ref.String(), fmt.Sprintf("pinned as revision %d, by %s", rec.GetRevision(), r.actor))
@@ -181,12 +190,12 @@ func (r *Request) approved(snap *catalog.Snapshot, pin catalog.Ref) (groups []st
 		return nil, true
 	}
 	digest := catalog.PinnedDigest(pin.Tag)
-	back := snap.RolledBack(digest) != nil
+	rolledBack := snap.RolledBack(digest) != nil
 	for rec := range snap.Repository(pin.Repository) {
 		if catalog.SignedDigest(rec.GetTag()) != "" {
 			continue // such tags reach all groups without an approval
 		}
-		if catalog.TagDigest(rec) == digest && !back {
+		if catalog.TagDigest(rec) == digest && !rolledBack {
 			return nil, true
 		}
 		for g := range snap.Groups() {
@@ -195,14 +204,15 @@ func (r *Request) approved(snap *catalog.Snapshot, pin catalog.Ref) (groups []st
 			}
 		}
 	}
-	if !back {
+	if !rolledBack {
 		groups = append(groups, r.showed()[pin]...)
 	}
 	slices.Sort(groups)
 	return slices.Compact(groups), false
 }
 
-// showedByRollouts returns the groups that showed an image before a rollout or by one, under the ref of its pin.
+// showedByRollouts returns the groups that showed each image, before a rollout or as its result. The key is the
+// ref of the image's pin.
 func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	showed := map[catalog.Ref][]string{}
 	add := func(r *catalogv1.Rollout) {
@@ -247,8 +257,8 @@ func (p *Pinner) Note(rec *catalogv1.Record) string {
 	return "delivery is staged, so it is pinned only at headquarters and in groups that it was promoted to"
 }
 
-// endAgain is the wait before a pin is looked at again whose time has passed.
-const endAgain = time.Minute
+// endRetry is the wait between two attempts to end a pin.
+const endRetry = time.Minute
 
 // EndPins unpublishes pins whose time has passed, until ctx ends. Only the root does that.
 func (p *Pinner) EndPins(ctx context.Context) {
@@ -296,5 +306,5 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again tim
 			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
 		}
 	}
-	return time.Now().Add(endAgain), true
+	return time.Now().Add(endRetry), true
 }

@@ -20,15 +20,16 @@ import (
 )
 
 // publish.digests pins images that are pushed without a tag. Clients push the parts of an index in the same way, and
-// some add the tag later. So all pushes to such a repository are listed, and judged together when it has become quiet.
+// some add the tag later. So all pushes to such a repository are listed, and processed together when it has become quiet.
 
 const (
 	// quietTime is how long a repository must have had no push.
 	quietTime = 2 * time.Minute
-	// busyTime is how long a push waits at most for that.
-	busyTime = 30 * time.Minute
-	// lateTime is how long a failure is retried, and how long after a part its index may come.
-	lateTime = 24 * time.Hour
+	// maxQuietWait is how long a push waits at most for that.
+	maxQuietWait = 30 * time.Minute
+	// gracePeriod is how long a failed pin is retried. It is also how long an index may arrive after one of its
+	// manifests, and still end that manifest's pin.
+	gracePeriod = 24 * time.Hour
 	// overlap is how far each search for missed pushes reaches back before the last one. It allows for the registry's clock.
 	overlap = time.Hour
 
@@ -41,7 +42,8 @@ const (
 	automatic = "publish.digests" // the actor
 )
 
-// search says from when pushes without a tag count in the repositories with some patterns.
+// search is the stored state of searchMissed. In repositories that match Patterns, it looks for pushes after
+// From.
 type search struct {
 	Patterns []string
 	From     time.Time
@@ -75,8 +77,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 		if time.Since(searched) >= every {
 			searched, err = time.Now(), p.searchMissed(ctx)
 		}
-		waiting, jerr := p.judgeAll(ctx)
-		if err = errors.Join(err, jerr); err != nil && ctx.Err() == nil {
+		waiting, processErr := p.processPushes(ctx)
+		if err = errors.Join(err, processErr); err != nil && ctx.Err() == nil {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
 		wait := every - time.Since(searched)
@@ -89,7 +91,7 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 	}
 }
 
-// searchMissed lists the pushes of which no notification came. Only Harbor can tell them.
+// searchMissed adds the pushes whose notification was lost. Only Harbor can list images without a tag.
 func (p *Pinner) searchMissed(ctx context.Context) error {
 	var s search
 	if err := p.Store.ReadValue(searchKey, &s); err != nil {
@@ -127,8 +129,8 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	return p.Store.WriteValue(searchKey, search{s.Patterns, now.Add(-overlap)})
 }
 
-// judgeAll judges the pushes to repositories that are quiet, and reports whether any pushes may still wait.
-func (p *Pinner) judgeAll(ctx context.Context) (waiting bool, err error) {
+// processPushes processes the pushes to repositories that are quiet, and reports whether any pushes may still wait.
+func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	stored, err := p.Store.Values(pushedKeys)
 	repos := map[string]map[string]time.Time{}
 	for key, value := range stored {
@@ -142,22 +144,22 @@ func (p *Pinner) judgeAll(ctx context.Context) (waiting bool, err error) {
 	}
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
-		if time.Since(times[len(times)-1]) >= quietTime || time.Since(times[0]) >= busyTime {
-			err = errors.Join(err, p.judge(ctx, repo, pushes))
+		if time.Since(times[len(times)-1]) >= quietTime || time.Since(times[0]) >= maxQuietWait {
+			err = errors.Join(err, p.processRepository(ctx, repo, pushes))
 		}
 	}
 	return len(repos) > 0, err
 }
 
-// judge pins those pushes to a repository that are images of their own, and removes them from the list.
-func (p *Pinner) judge(ctx context.Context, repo string, pushes map[string]time.Time) error {
+// processRepository pins those pushes to a repository that are images of their own, and removes them from the list.
+func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
 	r, err := p.Begin(automatic, 0)
 	if err != nil {
 		return err
 	}
-	taken := p.wholeImages(ctx, repo) // which includes all that this agent puts
+	covered := p.wholeImages(ctx, repo) // which includes all that this agent puts
 	for c := range p.Node.Catalog().AllConflicts() {
-		taken[c.GetTarget().GetDigest()] = "a conflict"
+		covered[c.GetTarget().GetDigest()] = "a conflict"
 	}
 	for push := range pushes {
 		digest, tagged := strings.CutSuffix(push, taggedMark)
@@ -166,19 +168,19 @@ func (p *Pinner) judge(ctx context.Context, repo string, pushes map[string]time.
 			return err
 		}
 		if tagged {
-			taken[digest] = digest
+			covered[digest] = digest
 		}
 		for _, part := range parts {
-			taken[part] = digest
+			covered[part] = digest
 			if err := p.withdraw(ctx, catalog.PinRef(repo, part)); err != nil {
 				return err
 			}
 		}
 	}
 	// Harbor sends no notification of a tag that is added through its API.
-	untagged, unlisted := p.Registry.Untagged(ctx, repo)
-	if errors.Is(unlisted, registry.ErrUnavailable) {
-		return unlisted
+	untagged, listErr := p.Registry.Untagged(ctx, repo)
+	if errors.Is(listErr, registry.ErrUnavailable) {
+		return listErr
 	}
 	var errs []error
 	for push, at := range pushes {
@@ -186,9 +188,9 @@ func (p *Pinner) judge(ctx context.Context, repo string, pushes map[string]time.
 			continue
 		}
 		_, listed := untagged[push]
-		if taken[push] == "" && !strings.HasSuffix(push, taggedMark) && (listed || unlisted != nil) && p.pinsPushes(repo) {
+		if covered[push] == "" && !strings.HasSuffix(push, taggedMark) && (listed || listErr != nil) && p.pinsPushes(repo) {
 			pin := catalog.PinRef(repo, push)
-			if err := r.pinPush(ctx, pin); err != nil && time.Since(at) < lateTime {
+			if err := r.pinPush(ctx, pin); err != nil && time.Since(at) < gracePeriod {
 				errs = append(errs, err)
 				continue
 			} else if err != nil {
@@ -217,7 +219,7 @@ func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 // withdraw ends the automatic pin of a manifest whose index has come late.
 func (p *Pinner) withdraw(ctx context.Context, pin catalog.Ref) error {
 	rec, _ := p.Node.Catalog().Get(pin)
-	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || time.Since(rec.GetPublishedAt().AsTime()) > lateTime {
+	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || time.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
 		return nil
 	}
 	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automatic)

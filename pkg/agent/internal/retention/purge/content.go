@@ -72,8 +72,7 @@ func liveRoots(rec *catalogv1.Record) (roots []string) {
 	return roots
 }
 
-// neededByCatalog returns those of some digests that the records of any repository need, as far as their manifests are in
-// the cache.
+// neededByCatalog returns the given digests that any record still needs. It reads only cached manifests.
 func (p *Purger) neededByCatalog(digests []string) *content {
 	asked, needed := new(content), new(content)
 	asked.include(nil, digests)

@@ -14,25 +14,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// usedError lists what needs a manifest of the image, and what a purge must not delete.
-type usedError struct {
+// inUseError lists the refs and images that still need a manifest of the purged image.
+type inUseError struct {
 	records []string // published refs
 	tags    []string // other tags in the registry
 	images  []string // without a tag, as repository@digest: those that are held, and indexes
 	whole   bool     // they need the image itself, so nothing was deleted
 }
 
-func (e *usedError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
-func (e *usedError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
+func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
+func (e *inUseError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
 
 // deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them. It returns a
-// *usedError if any is left. Blobs are left to the registry, which alone knows all that needs them.
+// *inUseError if any is left. Blobs are left to the registry, which alone knows all that needs them.
 func (i *image) deleteManifests(ctx context.Context) error {
 	tags, err := i.readTags(ctx)
 	if err != nil {
 		return err
 	}
-	own, needed, users, err := i.sortTags(ctx, tags)
+	own, needed, users, err := i.classifyTags(ctx, tags)
 	switch {
 	case err != nil:
 		return err
@@ -53,10 +53,10 @@ func (i *image) deleteManifests(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
-		if errors.Is(err, registry.ErrUnavailable) || errors.Is(err, errStays) {
+		if errors.Is(err, registry.ErrUnavailable) || errors.Is(err, errNotDeleted) {
 			return err
 		}
-		indexes := i.untaggedWith(ctx, digest)
+		indexes := i.indexesWith(ctx, digest)
 		if len(indexes) == 0 {
 			return err
 		}
@@ -75,7 +75,8 @@ func (i *image) deleteManifests(ctx context.Context) error {
 	return nil
 }
 
-// deleteManifest deletes a manifest if the repository has it. A registry that can't delete would refuse in any case.
+// deleteManifest deletes a manifest, and checks that it is gone. It looks first, because a registry that can't
+// delete also refuses for a missing manifest.
 func (i *image) deleteManifest(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
@@ -90,14 +91,14 @@ func (i *image) deleteManifest(ctx context.Context, digest string) error {
 		return err
 	}
 	if has {
-		return fmt.Errorf("%s: %w", digest, errStays)
+		return fmt.Errorf("%s: %w", digest, errNotDeleted)
 	}
 	return i.Store.Forget(i.repo, digest)
 }
 
-// untaggedWith returns the other indexes in the repository that name a manifest, for which some registries refuse to
-// delete it. Only Harbor lists those without a tag. Elsewhere the records know what their tags had before.
-func (i *image) untaggedWith(ctx context.Context, digest string) (indexes []string) {
+// indexesWith returns the other indexes in the repository that list a manifest. Some registries refuse to delete
+// such a manifest. Only Harbor lists indexes without a tag, so the histories of the records are searched, too.
+func (i *image) indexesWith(ctx context.Context, digest string) (indexes []string) {
 	untagged, _ := i.Registry.Untagged(ctx, i.repo) // it only explains a refusal
 	candidates := slices.Collect(maps.Keys(untagged))
 	for rec := range i.Node.Catalog().Repository(i.repo) {
@@ -132,12 +133,13 @@ func (i *image) readTags(ctx context.Context) (map[string]string, error) {
 	return tags, nil
 }
 
-// sortTags returns the tags that go with the image, the manifests that the other tags, the records and the holds of the
-// repository need, and those of them that need a manifest of the image.
-func (i *image) sortTags(
+// classifyTags finds out what may be deleted. own are the tags that are deleted with the image. needed are the
+// manifests under the repository's other tags, records and holds. users are those tags, records and holds that
+// share a manifest with the image.
+func (i *image) classifyTags(
 	ctx context.Context, tags map[string]string,
-) (own []catalog.Ref, needed *content, users *usedError, err error) {
-	needed, users = new(content), new(usedError)
+) (own []catalog.Ref, needed *content, users *inUseError, err error) {
+	needed, users = new(content), new(inUseError)
 	holds, err := i.Registry.HoldsFor(i.repo)
 	if err != nil {
 		return nil, nil, nil, err
@@ -168,9 +170,9 @@ func (i *image) sortTags(
 			continue
 		}
 		if shown == i.digest {
-			if ours, err := i.isOurs(ref); err != nil {
+			if managed, err := i.isManaged(ref); err != nil {
 				return nil, nil, nil, err
-			} else if ours {
+			} else if managed {
 				own, i.named = append(own, ref), ref
 				continue
 			}
@@ -186,9 +188,9 @@ func (i *image) sortTags(
 	return own, needed, users, err
 }
 
-// isOurs reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
+// isManaged reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
 // delivered or published may be a new push, and the keeper decides about it.
-func (i *image) isOurs(ref catalog.Ref) (bool, error) {
+func (i *image) isManaged(ref catalog.Ref) (bool, error) {
 	st, err := i.Refs.Stored(ref)
 	snap := i.Node.Catalog()
 	rec, _ := snap.Get(ref)

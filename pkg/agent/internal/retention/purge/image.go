@@ -21,16 +21,17 @@ import (
 const (
 	// noteKeys is the prefix of the store's keys for notes. The repository, "@" and the digest follow.
 	noteKeys = "purge/"
-	// collectionCheck is the time between two questions for the layers of a purged image. Harbor does not collect a blob
-	// within two hours after such a question, so they must be rare, and not at the same time each day.
-	collectionCheck = 7 * time.Hour
+	// externalBlobCheck is the interval at which an external registry is asked for the layers of a purged image.
+	// Harbor does not collect a blob within two hours after a request for it. So the requests must be rare, and not
+	// at the same time each day.
+	externalBlobCheck = 7 * time.Hour
 )
 
 // errBusy means that a transfer still writes the image, or that the catalog has just changed.
 var errBusy = errors.New("the image is in use")
 
-// errStays means that the registry still has a manifest after it has accepted its deletion.
-var errStays = errors.New("the registry still serves a manifest that it has deleted")
+// errNotDeleted means that the registry still has a manifest after it has accepted its deletion.
+var errNotDeleted = errors.New("the registry still serves a manifest that it has deleted")
 
 // note is what the store has of a purged image. It is written before anything is deleted, since only the manifests say
 // what belongs to the image.
@@ -80,8 +81,8 @@ func (i *image) remove(ctx context.Context) (string, error) {
 
 func (i *image) key() string { return noteKeys + i.repo + "@" + i.digest }
 
-// HasRemoved reports whether this site has carried out the purge of an image. If the registry has the image, it has
-// then come after the purge.
+// HasRemoved reports whether this site has carried out the purge of an image. If so, any copy in the registry
+// arrived after the purge.
 func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
 	i := &image{Purger: p, repo: repo, digest: digest}
 	err := p.Store.ReadValue(i.key(), &i.note)
@@ -158,7 +159,7 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 		return err
 	}
 	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, time.Now(); present {
-		i.note.AskAt = time.Now().Add(i.askEvery())
+		i.note.AskAt = time.Now().Add(i.blobCheckInterval())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
 	}
 	i.note.Blobs = needed.without(i.note.Blobs)
@@ -235,7 +236,7 @@ func (i *image) withDeltas(blobs []string) (all []string) {
 func (i *image) checkCollected(ctx context.Context) (string, error) {
 	n := &i.note
 	if i.Registry != nil && len(n.Blobs) > 0 && !time.Now().Before(n.AskAt) {
-		// The image that replaces this one mostly has some of its layers.
+		// The image that replaces this one usually shares some of its layers.
 		for n.Blobs = i.neededByCatalog(n.Blobs).without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
 			_, err := i.Registry.StatBlob(ctx, i.repo, n.Blobs[0])
 			if err == nil {
@@ -245,7 +246,7 @@ func (i *image) checkCollected(ctx context.Context) (string, error) {
 				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
 			}
 		}
-		n.AskAt = time.Now().Add(i.askEvery())
+		n.AskAt = time.Now().Add(i.blobCheckInterval())
 		if err := i.Store.WriteValue(i.key(), n); err != nil {
 			return "", err
 		}
@@ -256,12 +257,13 @@ func (i *image) checkCollected(ctx context.Context) (string, error) {
 	return view.Purged, nil
 }
 
-// askEvery returns the time between two questions for blobs. The embedded registry, too, takes a question for a use.
-func (p *Purger) askEvery() time.Duration {
+// blobCheckInterval returns the time between two requests for purged blobs. In the embedded registry, too, a
+// request delays the collection of a blob.
+func (p *Purger) blobCheckInterval() time.Duration {
 	if r := p.Config.Registry; r.Type == "embedded" {
 		return r.GC.Grace + 2*r.GC.Interval
 	}
-	return collectionCheck
+	return externalBlobCheck
 }
 
 // forgetEnded removes the notes of the images that no task lists.

@@ -33,14 +33,14 @@ import (
 const (
 	// maxDelay bounds the wait after a failed attempt.
 	maxDelay = time.Minute
-	// patience is the number of attempts during which another tag is no refusal. The keeper may be about to remove it, or
-	// to publish it.
-	patience = 5
-	// maxDescribed bounds the purges of one state whose problems a report describes.
+	// attemptsBeforeRefusal is how often a purge is tried before another tag of the image counts as a refusal. The
+	// keeper may be about to remove that tag, or to publish it.
+	attemptsBeforeRefusal = 5
+	// maxDescribed limits the problems that a report describes for each state.
 	maxDescribed = 20
 )
 
-// states are ordered by how much is left. A record has the last one that any of its images has.
+// states are ordered from best to worst. A record has the worst state of its images.
 var states = []string{view.Purged, view.PurgeAwaitsGC, view.PurgeKept, view.PurgeWaits, view.PurgeRefused}
 
 // Node is this site's member of its group. *tree.Node implements it.
@@ -51,7 +51,7 @@ type Node interface {
 	CheckRecord(*catalogv1.Record) error
 }
 
-// Purger carries out the purges in the catalog, and checks at each sweep's interval that their images stay away.
+// Purger carries out the purges in the catalog, and checks regularly that their images have not returned.
 type Purger struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -179,7 +179,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	} else {
 		wait := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
 		if worst == view.PurgeAwaitsGC {
-			wait = min(wait, max(p.askEvery(), time.Second))
+			wait = min(wait, max(p.blobCheckInterval(), time.Second))
 		}
 		t.due, t.failures = time.Now().Add(wait), 0
 	}
@@ -188,7 +188,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 
 // explain returns the state after an error, and what a person can do. A refusal needs a person.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
-	var used *usedError
+	var used *inUseError
 	switch {
 	case errors.Is(err, errBusy):
 		return view.PurgeWaits, nil
@@ -197,7 +197,7 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 			return view.PurgeKept, causes.PurgeShared(used.records)
 		}
 		return view.PurgeKept, causes.PurgePartStays(used.records)
-	case failures < patience && (used != nil || errors.Is(err, errStays)):
+	case failures < attemptsBeforeRefusal && (used != nil || errors.Is(err, errNotDeleted)):
 		return view.PurgeWaits, nil
 	case used != nil && len(used.images) == 0:
 		return view.PurgeRefused, causes.PurgeBlocked(used.all())
@@ -205,7 +205,7 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 		return view.PurgeRefused, causes.PurgeShared(used.all())
 	case errors.Is(err, registry.ErrReferenced):
 		return view.PurgeRefused, causes.PurgeReferenced(ref.Repository)
-	case errors.Is(err, errStays):
+	case errors.Is(err, errNotDeleted):
 		return view.PurgeRefused, causes.PurgeIgnored()
 	}
 	for _, refusal := range []error{registry.ErrImmutable, registry.ErrDenied, registry.ErrUnauthorized,

@@ -1,0 +1,218 @@
+package purge
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
+	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// site is a Purger with a registry in memory. All its images are in the repository "app".
+type site struct {
+	*Purger
+	t      *testing.T
+	node   *parttest.Node
+	queue  *queue.Queue
+	remote *world.Registry
+	images uint64
+}
+
+// atSite runs a test in virtual time.
+func atSite(t *testing.T, test func(*testing.T, *site)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		state := parttest.New(t, agenttest.City())
+		state.Config.Sweep.Interval = time.Hour
+		node := state.Found(t)
+		host := world.New(t, 1).Host(state.Config.Site, "")
+		remote := host.Registry(harbortest.Config{Knobs: world.Plain})
+		reg := &local.Registry{
+			Client: remote.Client(), Headquarters: state.Config.Headquarters(), Store: state.Store, Stored: state.Refs.Stored,
+			Logger: state.Logger,
+		}
+		test(t, &site{t: t, node: node, queue: state.Queue, remote: remote, Purger: &Purger{
+			Config: state.Config, Env: host.Env(), Node: node, Registry: reg, Store: state.Store, Refs: state.Refs,
+			Queue: state.Queue, Underway: func(string, map[string]bool) {}, Explainer: state.Explainer(),
+			Changed: state.Report, Events: state.Events, Logger: state.Logger,
+		}})
+	})
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// push pushes a new image. The tag may be empty.
+func (s *site) push(tag string) registry.Manifest {
+	s.images++
+	img := registrytest.NewImage(s.images, registrytest.Bytes(s.images, 10))
+	registrytest.Push(s.t, s.Registry.Client, "app", tag, img)
+	return img.Manifest
+}
+
+func (s *site) pushIndex(tag string, children ...registry.Manifest) registry.Manifest {
+	index := registrytest.NewIndex(children...)
+	registrytest.Push(s.t, s.Registry.Client, "app", tag, registrytest.Image{Manifest: index})
+	return index
+}
+
+// purge publishes a manifest under the tag "leak", purges it, and starts the Purger.
+func (s *site) purge(m registry.Manifest) *catalogv1.Record {
+	tombstone := s.node.Purge(s.node.Publish("app", "leak", m))
+	parttest.Run(s.t, s.Run)
+	return tombstone
+}
+
+// wantState checks the reported state of a purge after some time, and returns the summary of its problem.
+func (s *site) wantState(after time.Duration, purge *catalogv1.Record, want string) (summary string) {
+	s.t.Helper()
+	parttest.Pass(after)
+	report, got := s.Report(), ""
+	if slices.Contains(report.GetDone(), purge.GetRevision()) {
+		got = view.Purged
+	}
+	for _, open := range report.GetOpen() {
+		if open.GetRevision() == purge.GetRevision() {
+			got, summary = open.GetState(), open.GetTrouble().GetSummary()
+		}
+	}
+	if got != want {
+		s.t.Fatalf("the state is %q (%s), want %q", got, summary, want)
+	}
+	return summary
+}
+
+func (s *site) wantPresent(want bool, manifests ...registry.Manifest) {
+	s.t.Helper()
+	for i, m := range manifests {
+		if _, has := s.remote.Content("app", m.Digest); has != want {
+			s.t.Errorf("the registry has manifest %d: %t, want %t", i, has, want)
+		}
+	}
+}
+
+func TestPurge_RemovesImageAndReferrers(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak, other := s.push("leak"), s.push("other")
+		signature := registrytest.NewArtifact("application/example", "signed", &leak)
+		registrytest.Push(t, s.Registry.Client, "app", "", signature)
+		s.must(s.Store.PutManifests(store.Manifest(leak)))
+		purge := s.purge(leak)
+		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.wantPresent(false, leak, signature.Manifest)
+		s.wantPresent(true, other)
+		if _, err := s.Store.Manifest(leak.Digest); !errors.Is(err, store.ErrNotFound) {
+			t.Errorf("reading the cached manifest: %v, want that it is gone", err)
+		}
+		if got := s.queue.Prompted(); len(got) != 1 || got[0].Tag != "leak" {
+			t.Errorf("the queue has %v, want the purged tag", got)
+		}
+
+		s.remote.CollectGarbage()
+		s.wantState(3*time.Hour, purge, view.PurgeAwaitsGC) // a request for a layer would delay Harbor's collection
+		s.wantState(externalBlobCheck, purge, view.Purged)
+	})
+}
+
+func TestPurge_RemovesRestoredImage(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak := s.push("leak")
+		purge := s.purge(leak)
+		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.remote.PutManifest("app", "leak", leak.MediaType, leak.Content)
+		s.wantState(s.Config.Sweep.Interval, purge, view.PurgeAwaitsGC)
+		s.wantPresent(false, leak)
+	})
+}
+
+func TestPurge_KeepsImageOfAnotherRecord(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak := s.push("leak")
+		other := s.node.Publish("app", "other", leak)
+		purge := s.purge(leak)
+		s.wantState(time.Second, purge, view.PurgeKept)
+		s.wantPresent(true, leak)
+
+		s.node.Purge(other)
+		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.wantPresent(false, leak)
+	})
+}
+
+func TestPurge_KeepsSharedPlatform(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		own, shared := s.push(""), s.push("")
+		leak := s.pushIndex("leak", own, shared)
+		s.node.Publish("app", "other", s.pushIndex("other", shared))
+		s.wantState(time.Second, s.purge(leak), view.PurgeKept)
+		s.wantPresent(false, leak, own)
+		s.wantPresent(true, shared)
+	})
+}
+
+func TestPurge_LeavesTagOfUser(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak := s.push("leak")
+		s.remote.SetTag("app", "mine", leak.Digest)
+		purge := s.purge(leak)
+		s.wantState(time.Second, purge, view.PurgeWaits)
+		if why := s.wantState(5*maxDelay, purge, view.PurgeRefused); !strings.Contains(why, "app:mine") {
+			t.Errorf("the refusal does not name the tag: %s", why)
+		}
+		s.wantPresent(true, leak)
+
+		s.must(s.Registry.DeleteTag(t.Context(), "app", "mine"))
+		s.wantState(2*maxDelay, purge, view.PurgeAwaitsGC)
+	})
+}
+
+func TestPurge_Obstacles(t *testing.T) {
+	answer := func(status int) func(*site, string) {
+		return func(s *site, _ string) {
+			s.remote.AddFault(harbortest.Fault{Match: harbortest.On("DELETE", "/manifests/"), Status: status})
+		}
+	}
+	for name, c := range map[string]struct {
+		want    string
+		prepare func(s *site, digest string)
+	}{
+		"registry fails":   {view.PurgeWaits, answer(http.StatusServiceUnavailable)},
+		"registry denies":  {view.PurgeRefused, answer(http.StatusForbidden)},
+		"registry ignores": {view.PurgeRefused, answer(http.StatusAccepted)},
+		"bad signature":    {view.PurgeWaits, func(s *site, _ string) { s.node.BadSignature = errors.New("unknown key") }},
+		"running delivery": {view.PurgeWaits, func(s *site, digest string) {
+			s.Underway = func(_ string, digests map[string]bool) { digests[digest] = true }
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			atSite(t, func(t *testing.T, s *site) {
+				leak := s.push("leak")
+				c.prepare(s, leak.Digest)
+				s.wantState(5*maxDelay, s.purge(leak), c.want)
+				s.wantPresent(true, leak)
+				if removed, err := s.HasRemoved("app", leak.Digest); removed || err != nil {
+					t.Errorf("HasRemoved = %t, %v", removed, err)
+				}
+			})
+		})
+	}
+}
