@@ -102,6 +102,8 @@ type Agent struct {
 	Registry *registry.Client   // nil at a witness
 	Embedded *registry.Embedded // nil unless the registry is embedded
 
+	// Deprecated: Site is the agent itself.
+	Site *Agent
 	released
 
 	// From the configuration and the data directory: see load.

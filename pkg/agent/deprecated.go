@@ -9,6 +9,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
@@ -17,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
@@ -30,11 +33,77 @@ type released struct {
 	Explainer                   *causes.Explainer
 	Missing                     *causes.Missing
 	RegistryChanged, OldChanged wait.Notifier
+
+	Progress    *releasedProgress
+	Ahead       releasedAhead
+	FirstSeen   releasedFirstSeen
+	Kept        releasedKept
+	LacksLayers releasedLacksLayers
+	Receipts    releasedReceipts
+	Promotions  *desired.Promotions
+	TagTime     *local.Average
 }
 
 func (a *Agent) setReleased() {
+	a.Site = a
 	x := a.explainer
-	a.released = released{x.Address, x.ConfigFile, a.desired.Platforms, x, x.Missing, a.refs.Written, a.refs.OldChanged}
+	a.released = released{
+		Address: x.Address, ConfigFile: x.ConfigFile, Wants: a.desired.Platforms, Explainer: x, Missing: x.Missing,
+		RegistryChanged: a.refs.Written, OldChanged: a.refs.OldChanged,
+		Progress: &releasedProgress{a.refs, a.report}, Ahead: releasedAhead{a.refs},
+		FirstSeen: releasedFirstSeen{a.refs}, Kept: releasedKept{a.desired}, LacksLayers: releasedLacksLayers{a.refs},
+		Receipts: releasedReceipts{a.refs}, Promotions: new(desired.Promotions), TagTime: new(local.Average),
+	}
+	if a.registry != nil {
+		a.TagTime = &a.registry.TagTime
+	}
+}
+
+type releasedProgress struct {
+	refs  *refs.Table
+	Dirty chan struct{}
+}
+
+func (p *releasedProgress) Touch()                                   { wait.Notifier(p.Dirty).Set() }
+func (p *releasedProgress) Want(ref catalog.Ref, revision uint64)    { p.refs.Want(ref, revision) }
+func (p *releasedProgress) Seen(revision uint64, s *catalogv1.Scope) { p.refs.Reach(revision, s) }
+func (p *releasedProgress) Reached() uint64                          { return p.refs.Reached() }
+func (p *releasedProgress) Covers() *catalogv1.Scope                 { return p.refs.Covers() }
+func (p *releasedProgress) Get(ref catalog.Ref) *treev1.PendingRef   { return p.refs.Pending(ref) }
+
+func (p *releasedProgress) Snapshot() (map[string]*treev1.PendingRef, uint64) {
+	return p.refs.AllPending()
+}
+
+type releasedAhead struct{ refs *refs.Table }
+
+func (a releasedAhead) Has(record *catalogv1.Record) bool     { return a.refs.HasAhead(record) }
+func (a releasedAhead) Note(ref catalog.Ref, revision uint64) { a.refs.SetAhead(ref, revision) }
+func (a releasedAhead) Forget(ref catalog.Ref)                { a.refs.SetAhead(ref, 0) }
+func (a releasedAhead) ForgetAll()                            { a.refs.ForgetAhead() }
+
+type releasedFirstSeen struct{ refs *refs.Table }
+
+func (f releasedFirstSeen) At(ref catalog.Ref, record *catalogv1.Record) time.Time {
+	return f.refs.SeenAt(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Revision: record.GetRevision()})
+}
+
+type releasedKept struct{ view *desired.View }
+
+func (k releasedKept) Has(s *catalog.Snapshot, ref catalog.Ref) bool { return k.view.KeepsIn(s, ref) }
+
+type releasedLacksLayers struct{ refs *refs.Table }
+
+func (l releasedLacksLayers) Forget(ref catalog.Ref) { l.refs.SetLacking(ref, "", nil) }
+
+func (l releasedLacksLayers) Why(ref catalog.Ref, digest string) (why *transfer.OlderVersionError, due bool) {
+	return l.refs.Lacking(ref, digest)
+}
+
+type releasedReceipts struct{ refs *refs.Table }
+
+func (r releasedReceipts) Note(ref catalog.Ref, digest string, from map[string]int64) {
+	r.refs.Receive(ref, digest, from, 0)
 }
 
 // Deprecated: AccessOpenSince is internal to the agent.

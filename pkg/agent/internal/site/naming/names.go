@@ -80,8 +80,8 @@ func (n *Names) Owner(name string) string {
 	return n.owners[name]
 }
 
-// reassign gives the name of one repository to another, unless a third one has it now.
-func (n *Names) reassign(name, from, to string) {
+// Reassign gives the name of one repository to another, unless a third one has it now.
+func (n *Names) Reassign(name, from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.owners[name] == from {
@@ -124,7 +124,7 @@ func (n *Names) NameHere(repo string) (string, error) {
 	if kept, err := n.InUse(owner); err != nil || kept {
 		return name, errors.Join(err, &TakenError{Repository: repo, Name: name, Owner: owner})
 	}
-	n.reassign(name, owner, repo)
+	n.Reassign(name, owner, repo)
 	return name, nil
 }
 

@@ -103,9 +103,17 @@ func (t *Table) SetLacking(ref catalog.Ref, digest string, why *transfer.OlderVe
 	})
 }
 
+// Lacking returns what SetLacking has noted for a digest, and whether it is time to ask for the layers again.
+func (t *Table) Lacking(ref catalog.Ref, digest string) (why *transfer.OlderVersionError, due bool) {
+	if l := t.get(ref).lacking; l != nil && l.digest == digest {
+		return l.why, time.Since(l.since) >= LayersRetry
+	}
+	return nil, false
+}
+
 // IsIncomplete reports whether a ref, whose tag shows a digest, must be delivered again: it needs a repair, or
 // it is time to ask for its foreign layers again.
 func (t *Table) IsIncomplete(ref catalog.Ref, shows string) bool {
-	e := t.get(ref)
-	return e.repair > 0 || e.lacking != nil && e.lacking.digest == shows && time.Since(e.lacking.since) >= LayersRetry
+	_, due := t.Lacking(ref, shows)
+	return due || t.Repair(ref) > 0
 }
