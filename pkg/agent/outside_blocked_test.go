@@ -89,7 +89,8 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 			before := link.Forward.Bytes()
 			attempts.Store(0)
 			time.Sleep(5 * time.Minute)
-			if n := link.Forward.Bytes() - before; n > chatter || attempts.Load() >= images {
+			const probes = 42 // every second pause lasts at least 15 seconds
+			if n := link.Forward.Bytes() - before; n > chatter || attempts.Load() > probes {
 				t.Errorf("five minutes cost %d bytes and %d attempts", n, attempts.Load())
 			}
 			hq.where("app/web4:1.5", "gd-a", inState("failed"))

@@ -112,8 +112,8 @@ type Config struct {
 	ChunkBytes int64
 	// HeaderTimeout, CommitTimeout and StallTimeout; 0: the defaults.
 	HeaderTimeout, CommitTimeout, StallTimeout time.Duration
-	// ObeyRateLimit makes all requests fail with ErrTooMany after a 429, without being sent. That lasts as long as its
-	// Retry-After says, at least a second and at most a minute.
+	// ObeyRateLimit makes all requests fail with ErrTooMany without being sent, once two paths have got a 429 in a row.
+	// That lasts as long as Retry-After says, at least a second and at most a minute.
 	ObeyRateLimit bool
 }
 

@@ -15,15 +15,25 @@ type rateLimit struct {
 	mu      sync.Mutex
 	refusal Error
 	at      time.Time
+	path    string // of the last request, if it got a 429
 }
 
-// note begins a pause if an error is a 429.
-func (l *rateLimit) note(err error) {
-	if e, ok := errors.AsType[*Error](err); l != nil && ok && e.Is(ErrTooMany) {
-		l.mu.Lock()
-		defer l.mu.Unlock()
+// note begins a pause if two different paths get a 429 in a row. A limit for one path must not stop the others.
+func (l *rateLimit) note(in call, err error) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e, ok := errors.AsType[*Error](err)
+	if !ok || !e.Is(ErrTooMany) {
+		l.path = ""
+		return
+	}
+	if l.path != "" && l.path != in.path {
 		l.refusal, l.at = *e, time.Now()
 	}
+	l.path = in.path
 }
 
 // check returns the last refusal during its pause. An upload may still be cancelled, since that is not tried again.

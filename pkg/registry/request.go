@@ -71,10 +71,9 @@ func (c *Client) do(ctx context.Context, in call) (*http.Response, error) {
 			return nil, err
 		}
 		resp, err := c.attempt(ctx, in)
-		if err == nil {
+		if c.limit.note(in, err); err == nil {
 			return resp, nil
 		}
-		c.limit.note(err)
 		var e *Error
 		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || in.single || try == connectionTries ||
 			!brokenConnection(e) {

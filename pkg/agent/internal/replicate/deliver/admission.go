@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"context"
 	"errors"
 	"strings"
 
@@ -15,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A delivery fetches content only if the registry may have space for it, and if it has a permit.
+// A delivery fetches content only if the registry may accept it, and if it has a permit.
 
 var noPermit = &refs.Wait{For: queue.Permit, Reason: "other images are fetched first"}
 
@@ -35,6 +36,19 @@ func (d *delivery) project() string {
 	return project
 }
 
+// checkWritable returns the refusal of a registry that is still read-only. It asks with a blob that needs no link.
+func (d *delivery) checkWritable(ctx context.Context) error {
+	if !d.site.readOnly.Load() {
+		return nil
+	}
+	_, err := d.site.Registry.PushBlob(ctx, d.repo, registry.DigestOf([]byte(local.EmptyLayer)), local.InMemory(local.EmptyLayer))
+	if errors.Is(err, registry.ErrReadOnly) {
+		return err
+	}
+	d.site.readOnly.Store(false)
+	return nil
+}
+
 // checkSpace returns a refs.Shortage if the registry has refused an image that needs no more than some bytes. Somebody may
 // have made space since. So a new ref makes that image try again, and one that people wait for tries itself.
 func (d *delivery) checkSpace(bytes int64) error {
@@ -52,10 +66,12 @@ func (d *delivery) checkSpace(bytes int64) error {
 	return s
 }
 
-// noteSpace notes whether an error means that the registry has no space for some bytes.
-func (d *delivery) noteSpace(bytes int64, err error) {
+// noteRefusal notes whether an error means that the registry is read-only, or has no space for some bytes.
+func (d *delivery) noteRefusal(bytes int64, err error) {
 	dr, s := d.site, refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
 	switch {
+	case errors.Is(err, registry.ErrReadOnly):
+		dr.readOnly.Store(true)
 	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
 	case errors.Is(err, registry.ErrQuota):
 		dr.Refs.NoteShortage(d.project(), s)

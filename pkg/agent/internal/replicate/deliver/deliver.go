@@ -6,6 +6,7 @@ package deliver
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -51,7 +52,8 @@ type Deliverer struct {
 	Tracer telemetry.Tracer
 	Logger *slog.Logger
 
-	sets moveSets
+	sets     moveSets
+	readOnly atomic.Bool // the registry has said so last
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the

@@ -154,7 +154,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		}
 	}
 	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
-		if err := d.checkSpace(plan.BytesToFetch); err != nil {
+		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
 		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
@@ -162,7 +162,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	}
 	for _, stage := range plan.Stages {
 		if err := d.runStage(ctx, stage); err != nil {
-			d.noteSpace(plan.BytesToFetch, err)
+			d.noteRefusal(plan.BytesToFetch, err)
 			return err
 		}
 		if err := d.listReferrers(ctx); err != nil {
