@@ -92,7 +92,8 @@ func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*cat
 func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason string) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
-		if w.After = phasePoll; m.ref == own {
+		w.After = phasePoll
+		if m.ref == own {
 			err = w
 			continue
 		}

@@ -23,15 +23,15 @@ const (
 	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
 )
 
-// conclude turns what a step has returned into the report of the ref and the result for the queue. Nothing else decides
-// how a ref waits.
+// conclude turns what a step has returned into the report of the ref and the result for the queue.
 func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
 		return queue.Result{}
 	}
 	failures := k.Queue.Failures(key)
 	if w, ok := errors.AsType[*refs.Wait](err); ok {
-		if k.Refs.Await(key.Ref(), w); w.For == queue.Member {
+		k.Refs.Await(key.Ref(), w)
+		if w.For == queue.Member {
 			return queue.Result{Wait: w.For, After: queue.Delay(k.Env, failures, memberPoll, 0), Failed: true}
 		}
 		return queue.Result{Wait: w.For, After: w.After}

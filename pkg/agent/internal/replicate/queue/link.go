@@ -33,12 +33,12 @@ func (p *linkProbes) reset() {
 
 // noteLink plans the next probe after an attempt.
 func (q *Queue) noteLink(e entry, r Result) {
-	p, stopped := &q.link, r.Wait&Link != 0
+	p := &q.link
 	if r.Imported.After(p.since) || p.probe == e.key && r.Wait&(Link|Permit) == 0 {
 		q.wakeAll(Link, nil)
 		return
 	}
-	if !stopped {
+	if r.Wait&Link == 0 {
 		return
 	}
 	if e.lane.priority == transferv1.Priority_PRIORITY_URGENT {

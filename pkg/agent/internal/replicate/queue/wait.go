@@ -62,7 +62,8 @@ func Retry(after time.Duration) Result { return Result{Wait: Recovery, After: af
 
 // Or returns a result that also ends with the wait of another one.
 func (r Result) Or(other Result) Result {
-	if r.Wait |= other.Wait; r.After == 0 || other.After > 0 && other.After < r.After {
+	r.Wait |= other.Wait
+	if r.After == 0 || other.After > 0 && other.After < r.After {
 		r.After = other.After
 	}
 	return r

@@ -37,7 +37,8 @@ func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
 // NoteShortage notes a refusal in a project, or with "" in the whole registry. It counts while its ref is refused.
 func (t *Table) NoteShortage(project string, s Shortage) {
 	t.apply(s.Ref, amend, func(p *treev1.PendingRef) {
-		if p.Refused, s.at = true, time.Now(); !t.shortages[project].blocks(s.Ref, s.Bytes) {
+		p.Refused, s.at = true, time.Now()
+		if !t.shortages[project].blocks(s.Ref, s.Bytes) {
 			t.shortages[project] = s
 		}
 	})

@@ -62,7 +62,7 @@ func (t *Table) Await(ref catalog.Ref, w *Wait) {
 	})
 }
 
-// IsBlocked reports whether a ref waits until the registry accepts another one. Its own attempts do not rise meanwhile.
+// IsBlocked reports whether a ref waits until the registry accepts another one. Its own attempts may rise only hourly.
 func (t *Table) IsBlocked(ref catalog.Ref) bool {
 	return t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Registry|queue.Space)
 }
