@@ -50,17 +50,20 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 }
 
 // checkSpace returns a refs.Shortage if the registry has refused an image that needs no more than some bytes. Somebody may
-// have made space since. So a new ref makes that image try again, and one that people wait for tries itself.
+// have made space since. So a ref that is new, or that people wait for, makes that image try again. One that is both
+// tries itself.
 func (d *delivery) checkSpace(bytes int64) error {
 	dr := d.site
 	s, found := dr.Refs.ShortageFor(d.project(), d.ref, bytes)
 	if !found || s.Ref == d.worker {
 		return nil
 	}
-	if dr.Queue.Failures(queue.KeyOf(d.ref)) == 0 {
-		if priority, _ := dr.Refs.Priority(d.ref); priority > transferv1.Priority_PRIORITY_PUSH {
-			return nil
-		}
+	priority, _ := dr.Refs.Priority(d.ref)
+	isNew, awaited := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0, priority > transferv1.Priority_PRIORITY_PUSH
+	if isNew && awaited {
+		return nil
+	}
+	if isNew || awaited {
 		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(s.Ref))
 	}
 	return s

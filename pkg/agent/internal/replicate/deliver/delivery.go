@@ -114,9 +114,7 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 			break
 		}
 	}
-	if err != nil && !errors.As(err, new(*registry.Error)) {
-		d.holdArrived(ctx)
-	}
+	d.holdAfter(ctx, err)
 	return err
 }
 

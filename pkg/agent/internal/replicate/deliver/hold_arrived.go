@@ -2,10 +2,15 @@ package deliver
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A registry collects blobs that no manifest names, and Harbor does so after two hours. So a delivery holds what has arrived
@@ -26,6 +31,21 @@ func (d *delivery) holdArrived(ctx context.Context) {
 	d.unheld.Store(0)
 	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), d.blobSizes); err != nil {
 		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
+	}
+}
+
+// holdAfter holds what has arrived if an attempt has ended without its tag.
+func (d *delivery) holdAfter(ctx context.Context, err error) {
+	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
+		if w.After > 0 { // it waits only for seconds
+			return
+		}
+		if held, _ := d.site.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest()); !held {
+			d.unheld.Add(d.present) // an earlier attempt may have ended before it could hold them
+		}
+	}
+	if err != nil && ctx.Err() == nil && !(errors.As(err, new(*registry.Error)) && local.IsTemporary(err)) {
+		d.holdArrived(ctx)
 	}
 }
 

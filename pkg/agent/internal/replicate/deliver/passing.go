@@ -123,7 +123,7 @@ func (p *passingSource) Taken(off int64, location string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.window.Free(off)
-	if off > 0 {
+	if off > p.session.Offset {
 		p.d.site.Refs.ClearRefused(p.d.ref)
 	}
 	was := p.session

@@ -21,6 +21,8 @@ const (
 	registryPoll = 30 * time.Second
 	// While another ref finds out whether the link or the registry works again, a ref still tries itself after these times.
 	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
+	// maxLimited is how often a ref may get a 429 before newer tags stop waiting for it. It may never fit into the limit.
+	maxLimited = 5
 )
 
 // conclude turns what a step has returned into the report of the ref and the result for the queue.
@@ -47,6 +49,9 @@ func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
 	if f.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		r.After += k.Env.Between(registryTimeout/2, registryTimeout)
+	}
+	if errors.Is(err, registry.ErrTooMany) && f.Attempts > maxLimited {
+		f.For = queue.Recovery
 	}
 	if !errors.Is(err, causes.ErrChanged) || f.Attempts >= ChangedFailed {
 		k.Failed(key, f, pause)

@@ -22,14 +22,15 @@ type slowStart struct {
 	futile  int          // the pauses since one of them succeeded
 }
 
-// noteRegistry begins or extends the pause after a refusal. After another result it lets the next key run.
+// noteRegistry begins a pause after a refusal. It extends none, or keys with a backoff of their own could make it endless.
+// After another result it lets the next key run.
 func (q *Queue) noteRegistry(k Key, r Result) {
 	s := &q.registry
 	switch {
 	case r.Wait&Registry != 0:
-		if s.window > 0 || s.alarm.timer == nil || r.Reopens.After(s.alarm.due) {
+		if s.window > 0 || s.alarm.timer == nil {
 			s.window, s.running, s.next = 0, map[Key]bool{}, nil
-			s.alarm.set(&q.mu, time.Until(r.Reopens), q.widenWindow)
+			s.alarm.set(&q.mu, min(time.Until(r.Reopens), BackoffMax), q.widenWindow)
 		}
 	case s.running[k]:
 		delete(s.running, k)

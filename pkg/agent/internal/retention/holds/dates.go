@@ -145,9 +145,6 @@ func (d *Dates) Run(ctx context.Context) {
 		if err != nil {
 			result = queue.Retry(dateStep + queue.Delay(d.Env, failures, queue.BackoffMax, registry.RetryAfter(err)))
 		}
-		if err != nil && failures == 0 && ctx.Err() == nil {
-			d.Logger.Warn("the newest release is no longer the most recently pushed image", "repository", k.Repository, "error", err)
-		}
 		d.Due.Finish(k, result)
 	})
 }
@@ -181,8 +178,10 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 	default:
 		i, o.NewestDated = 0, true
 	}
-	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); err != nil {
+	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); local.IsTemporary(err) {
 		return 0, err
+	} else if err != nil { // the newer images must still get their dates
+		d.Logger.Warn("an image may not be dated in the order of headquarters", "repository", repo, "digest", images[i], "error", err)
 	}
 	return dateStep, d.save(repo, o)
 }

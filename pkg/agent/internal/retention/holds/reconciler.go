@@ -85,14 +85,19 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 		}),
 	}
 	errs = append(errs, p.observe(ctx))
+	stalled := map[string]bool{} // by repository. After two, the registry itself is the cause.
 	// A stage takes all records of its repository, so holds are sorted by that.
 	for _, h := range slices.SortedFunc(maps.Keys(p.holds), func(a, b hold) int {
 		return cmp.Or(strings.Compare(a.repo, b.repo), strings.Compare(a.digest, b.digest))
 	}) {
-		err := p.reconcile(ctx, h)
-		if errs = append(errs, err); ctx.Err() != nil || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrHangs) {
-			break
+		if stalled[h.repo] || len(stalled) > 1 || ctx.Err() != nil {
+			continue
 		}
+		err := p.reconcile(ctx, h)
+		if errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrHangs) {
+			stalled[h.repo] = true
+		}
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

@@ -114,7 +114,7 @@ func (r *Registry) PushBlob(
 		}
 		has, err := r.CheckBlob(ctx, repo, digest, src.Size())
 		switch {
-		case isTemporary(err), errors.As(err, new(*causes.DamagedError)):
+		case IsTemporary(err), errors.As(err, new(*causes.DamagedError)):
 			return false, err
 		case !errors.Is(err, ErrDamaged):
 			return mounted, nil // also if the account may not ask

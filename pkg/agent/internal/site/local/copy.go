@@ -36,7 +36,7 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 	}
 	for roots := []string{digest}; len(roots) > 0 && len(parts.manifests) < registry.MaxClosureManifests; roots = roots[1:] {
 		c, err := r.Platforms.Survey(ctx, r.reader(repo), &registry.Descriptor{Digest: roots[0]})
-		if err != nil && (roots[0] == digest || isTemporary(err)) {
+		if err != nil && (roots[0] == digest || IsTemporary(err)) {
 			return parts, err
 		}
 		parts.blobs = append(parts.blobs, slices.DeleteFunc(c.Blobs, func(b *registry.Descriptor) bool { return !unseen(b.GetDigest()) })...)
@@ -47,7 +47,7 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 			}
 			parts.manifests = append(parts.manifests, m.Digest)
 			referrers, err := r.Referrers(ctx, repo, m.Digest)
-			if isTemporary(err) {
+			if IsTemporary(err) {
 				return parts, err
 			}
 			for _, d := range referrers {

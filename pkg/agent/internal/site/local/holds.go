@@ -107,7 +107,7 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 				return err
 			}
 		}
-		if _, err := r.holdPrivately(ctx, repo, digest); err == nil || isTemporary(err) {
+		if _, err := r.holdPrivately(ctx, repo, digest); err == nil || IsTemporary(err) {
 			return err
 		}
 	}
@@ -133,6 +133,9 @@ func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m
 		}
 		defer r.private.tags.Unlock()
 		r.private.puts++
+		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) { // only this tag leads to it
+			return err
+		}
 	}
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err

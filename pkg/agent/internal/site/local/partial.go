@@ -52,7 +52,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 	mounted := map[string]int64{}
 	for digest, size := range blobs {
 		_, err := r.StatBlob(ctx, registry.HeldRepository, digest)
-		if has, _ := r.Store.HasBlob(repo, digest); has && err != nil && !isTemporary(err) {
+		if has, _ := r.Store.HasBlob(repo, digest); has && err != nil && !IsTemporary(err) {
 			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
 		}
 		if err == nil {

@@ -53,7 +53,7 @@ func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	refusal, at := r.private.refusal, r.private.at
 	r.private.mu.Unlock()
 	if time.Since(at) >= privateMemory {
-		if refusal = r.TryPrivateHolds(ctx); isTemporary(refusal) {
+		if refusal = r.TryPrivateHolds(ctx); IsTemporary(refusal) {
 			return false, refusal
 		}
 	}
@@ -84,7 +84,7 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 	}
 	if err = r.tryMount(ctx); NeverPrivate(err) {
 		return repo, nil // doctor says that staged content can be pulled
-	} else if err != nil && !isTemporary(err) {
+	} else if err != nil && !IsTemporary(err) {
 		err = &causes.PrivateError{Err: err}
 	}
 	return registry.HeldRepository, err
@@ -98,7 +98,7 @@ func (r *Registry) needsPrivate(ctx context.Context, repo, digest string) (bool,
 		return false, err
 	}
 	_, err := r.Resolve(ctx, repo, digest)
-	if isTemporary(err) {
+	if IsTemporary(err) {
 		return false, err
 	}
 	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
@@ -135,7 +135,7 @@ func (r *Registry) OverQuota() (refusal error) {
 // TryPrivateHolds returns an error unless the registry allows private holds now.
 func (r *Registry) TryPrivateHolds(ctx context.Context) error {
 	err := r.tryMount(ctx)
-	if !isTemporary(err) {
+	if !IsTemporary(err) {
 		r.remember(err)
 	}
 	return err
@@ -175,7 +175,7 @@ const maxOverQuota = 1000
 // while, except those that have no other location.
 func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	var e *registry.Error
-	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || isTemporary(e) ||
+	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || IsTemporary(e) ||
 		!errors.Is(e, registry.ErrDenied) && !errors.Is(e, registry.ErrUnauthorized) && !errors.Is(e, registry.ErrNoRepository) {
 		return false
 	}
@@ -191,8 +191,8 @@ func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	return true
 }
 
-// isTemporary reports whether an error says nothing about what the registry allows.
-func isTemporary(err error) bool {
+// IsTemporary reports whether an error says nothing about what the registry allows.
+func IsTemporary(err error) bool {
 	var e *registry.Error
 	return errors.Is(err, registry.ErrUnavailable) || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrReadOnly) ||
 		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &e) && !e.NextLogin.IsZero()

@@ -49,7 +49,7 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 			}
 			return unlessMissing(r.Client.CheckPull(ctx, repo, m.Digest))
 		})
-	if errors.Is(err, registry.ErrPullRule) || isTemporary(err) {
+	if errors.Is(err, registry.ErrPullRule) || IsTemporary(err) {
 		return err
 	}
 	return nil

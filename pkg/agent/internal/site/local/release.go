@@ -57,7 +57,7 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 	}
 	hold := HoldRef(registry.HeldRepository, repo, digest)
 	if manifests, ok := r.tags[hold.Tag]; ok {
-		if err := r.deleteBlobList(ctx, repo, digest); isTemporary(err) {
+		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
 			return err
 		}
 		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
@@ -69,7 +69,7 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 		}
 	}
 	// Without the right to delete them, they are left to the garbage collection.
-	if err := r.deleteUnheld(ctx, digest); isTemporary(err) {
+	if err := r.deleteUnheld(ctx, digest); IsTemporary(err) {
 		return err
 	}
 	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
@@ -89,7 +89,7 @@ func (r *Releaser) list(ctx context.Context) error {
 		tags[tag] = r.tags[tag]
 		if root := HeldDigest(tag); root != "" && tags[tag] == nil {
 			c, err := r.Platforms.Survey(ctx, r.reader(registry.HeldRepository), &registry.Descriptor{Digest: root})
-			if isTemporary(err) {
+			if IsTemporary(err) {
 				return err
 			}
 			tags[tag] = []string{root}
