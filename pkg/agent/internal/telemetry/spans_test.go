@@ -10,9 +10,9 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
-	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tracing"
@@ -52,7 +52,8 @@ func TestTraceCause(t *testing.T) {
 // no error.
 func TestTraceEnd(t *testing.T) {
 	tracer, sent := agenttest.Tracer(t)
-	site := Tracer{Tracer: tracer, Explain: parttest.New(t, agenttest.City()).Explainer().Explain}
+	explainer := &causes.Explainer{Config: agenttest.City(), Names: &naming.Names{}, Missing: causes.NewMissing()}
+	site := Tracer{Tracer: tracer, Explain: explainer.Explain}
 	ref := catalog.Ref{Repository: "app/web", Tag: "1"}
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
