@@ -151,6 +151,7 @@ func (l *live) push(ref string) string {
 	if l.Embedded == nil {
 		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
 	}
+	tick(l.t) // so that what follows does not race with the agent's worker
 	return d.String()
 }
 
