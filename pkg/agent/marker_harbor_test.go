@@ -85,9 +85,14 @@ func testMarkerInHarbor(t *testing.T) {
 
 // TestMarker_RemovesThePile: the markers that released versions have left are removed one by one, except for those
 // that another site of the registry shows, or is about to show.
-func TestMarker_RemovesThePile(t *testing.T) { inWorld(t, testMarkerRemovesThePile) }
+func TestMarker_RemovesThePile(t *testing.T) {
+	t.Parallel()
+	for name, upgraded := range map[string]bool{"a new agent": false, "an upgraded agent": true} {
+		subtestInWorld(t, name, func(t *testing.T) { testMarkerRemovesThePile(t, upgraded) })
+	}
+}
 
-func testMarkerRemovesThePile(t *testing.T) {
+func testMarkerRemovesThePile(t *testing.T, upgraded bool) {
 	h, g, _ := serveHarbor(t)
 	h.SetProject("fanout", harbortest.Project{})
 	const pile, other = 30, 12
@@ -110,7 +115,13 @@ func testMarkerRemovesThePile(t *testing.T) {
 		}
 		return counters
 	}
-	a := startSweeping(t, g.config, "publish")
+	s := layAtHome(t, spec{name: "hq-a", group: "hq", extra: "registry: " + g.config + "\n", prepare: func(a *Agent) {
+		if upgraded {
+			must(t, a.Store.WriteValue(history.MarkerKey, history.Counts{Confirmed: pile, Intended: pile}))
+		}
+	}})
+	s.start()
+	a := s.agent
 	time.Sleep(10 * time.Second)
 	if got := left(); len(got) < pile-11 {
 		t.Errorf("after ten seconds only %v are left", got)

@@ -53,6 +53,11 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil || known.Removed+1 >= known.Confirmed {
 		return false, err
 	}
+	if known.Removed == 0 { // no raise may have stored Earlier yet
+		if known, err = h.noteEarlier(ctx); err != nil {
+			return false, err
+		}
+	}
 	counter := known.Removed + 1
 	digests := []string{h.markerManifest(counter).Digest}
 	if counter <= known.Earlier {
@@ -75,6 +80,20 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	}
 	known.Removed = min(known.Removed+1, counter) // a restore may have lowered it
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
+}
+
+// noteEarlier stores whether an earlier version has put the marker, and returns the counters.
+func (h *History) noteEarlier(ctx context.Context) (Counts, error) {
+	if err := h.marker.io.Lock(ctx); err != nil {
+		return Counts{}, err
+	}
+	defer h.marker.io.Unlock()
+	known, _, err := h.readMarker(ctx)
+	if err != nil || h.marker.earlier <= known.Earlier {
+		return known, err
+	}
+	known.Earlier = h.marker.earlier
+	return known, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
 // unusedEarlierMarkers is earlierMarkers, unless another site with this registry shows that marker, or will with its next
