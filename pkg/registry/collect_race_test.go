@@ -67,9 +67,9 @@ func (p *pusher) push(ctx context.Context, ref name.Tag, index bool) error {
 	}
 }
 
-func (p *pusher) run(t *testing.T, c *registry.Client, until time.Time) map[string]bool {
+func (p *pusher) run(t *testing.T, c *registry.Client, steps int) map[string]bool {
 	tags := map[string]bool{}
-	for n := 0; time.Now().Before(until); n++ {
+	for range steps {
 		repo, tag := fmt.Sprintf("race/r%d", p.rand.IntN(3)), fmt.Sprintf("p%d-%d", p.id, p.rand.IntN(4))
 		ref, err := name.NewTag(p.url + "/" + repo + ":" + tag)
 		if err != nil {
@@ -102,11 +102,10 @@ func TestCollect_WhileClientsPush_Long(t *testing.T) {
 	c := client(t, registry.Config{URL: e.URL()})
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
-	lasts := 4 * time.Second
+	steps := 25 // more than a pusher has tags, so that there is garbage
 	if testing.Short() {
-		lasts = time.Second
+		steps = 5
 	}
-	until := time.Now().Add(lasts)
 	var refused atomic.Int64
 	var wg sync.WaitGroup
 	tags := make([]map[string]bool, pushers)
@@ -116,7 +115,7 @@ func TestCollect_WhileClientsPush_Long(t *testing.T) {
 			defer wg.Done()
 			p := &pusher{id: i, url: e.Addr().String(), rand: rand.New(rand.NewPCG(seed, uint64(i))),
 				refused: &refused}
-			tags[i] = p.run(t, c, until)
+			tags[i] = p.run(t, c, steps)
 		}()
 	}
 	pushed := make(chan struct{})
