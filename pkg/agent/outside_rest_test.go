@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/trust"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -159,8 +160,8 @@ func testStoppedLinkIsQuiet(t *testing.T) {
 	}
 }
 
-// TestRetriesStayAtTheSite_Long: a site whose registry is down tries 500 refs again and again. Its link is almost as quiet as
-// one at rest, and why has the exact number of attempts.
+// TestRetriesStayAtTheSite_Long: a site whose registry fails for 500 refs tries each again and again. Its link is almost as
+// quiet as one at rest, and why has the exact number of attempts.
 func TestRetriesStayAtTheSite_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("thousands of attempts take some seconds")
@@ -169,9 +170,10 @@ func TestRetriesStayAtTheSite_Long(t *testing.T) {
 }
 
 func testRetriesStayAtTheSite(t *testing.T) {
-	sites := start(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "gd-a", group: "hq/gd", own: true})
+	sites := start(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "gd-a", group: "hq/gd", fake: true})
 	hq, gd := sites["hq-a"], sites["gd-a"]
-	gd.killRegistry()
+	// If the whole registry were down, the refs would wait together.
+	gd.faulty.AddFault(harbortest.Fault{Match: harbortest.On("", "/v2/app/web/manifests/"), Status: 500, Code: "UNKNOWN"})
 	img := image(1<<10, 1)
 	for i := range 500 {
 		hq.push(fmt.Sprintf("app/web:%d", i), img)
