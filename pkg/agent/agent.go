@@ -287,7 +287,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.Identity != nil {
 		a.Identity.Refuse(a.issuer.Refuse)
 	}
-	g.Go(func() error { runAll(gctx, a.loops()); return nil })
+	for _, run := range a.loops() {
+		g.Go(func() error { run(gctx); return nil })
+	}
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
 	err = g.Wait()

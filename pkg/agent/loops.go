@@ -8,14 +8,6 @@ import (
 // loop runs a part of the agent until ctx ends.
 type loop = func(ctx context.Context)
 
-func runAll(ctx context.Context, loops []loop) {
-	var running sync.WaitGroup
-	for _, run := range loops {
-		running.Go(func() { run(ctx) })
-	}
-	running.Wait()
-}
-
 // loops returns what runs from the start.
 func (a *Agent) loops() []loop {
 	loops := []loop{
@@ -54,5 +46,9 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		loops = append(loops, a.keeper.Work, a.deliverer.Dates.Run, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes)
 	}
-	runAll(ctx, loops)
+	var running sync.WaitGroup
+	for _, run := range loops {
+		running.Go(func() { run(ctx) })
+	}
+	running.Wait()
 }
