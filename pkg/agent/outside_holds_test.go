@@ -32,6 +32,7 @@ func withHarborBelow(t *testing.T, holds string, more ...spec) (hq, gd *site, al
 	gd.faulty.Turn(func(k *harbortest.Knobs) { k.Plain, k.DeleteRight = false, true })
 	gd.settings = strings.Replace(gd.settings, "type: oci", "type: harbor", 1)
 	gd.start()
+	until(t, "gd-a knows its sources", func() bool { return len(gd.agent.Node.Roster().Parents) > 0 })
 	return all["hq-a"], gd, all
 }
 
