@@ -86,8 +86,8 @@ func TestSim(t *testing.T) {
 			s.breakMinority(r)
 		}
 		s.converge()
+		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
-		s.checkHoldsEnd()
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})
 }
