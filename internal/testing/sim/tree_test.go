@@ -325,7 +325,7 @@ func (t *site) logger() *slog.Logger {
 		}
 		return a
 	}}
-	if *verbose {
+	if *verbose || *logFile != "" { // another level would give the seed another run
 		opts.Level = slog.LevelDebug
 	}
 	return slog.New(slog.NewTextHandler(t.s, opts)).With("boot", t.boots)
