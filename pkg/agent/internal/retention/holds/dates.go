@@ -143,6 +143,9 @@ func (d *Dates) Run(ctx context.Context) {
 		next, err := d.step(ctx, k.Repository)
 		result, failures := queue.Result{Wait: queue.Timeout, After: next}, d.Due.Failures(k)
 		if err != nil {
+			if failures == 0 && ctx.Err() == nil {
+				d.Logger.Info("images wait for their dates", "repository", k.Repository, "error", err)
+			}
 			result = queue.Retry(dateStep + queue.Delay(d.Env, failures, queue.BackoffMax, registry.RetryAfter(err)))
 		}
 		d.Due.Finish(k, result)
