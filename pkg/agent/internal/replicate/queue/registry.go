@@ -43,7 +43,7 @@ func (q *Queue) widenWindow() {
 	s := &q.registry
 	if s.window == 0 {
 		s.next = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
-		if s.futile%2 == 1 { // the registry may refuse only some keys, for ever
+		if s.futile%2 == 1 { // the registry may always refuse some keys, and accept the others
 			slices.SortStableFunc(s.next, func(a, b *waiter) int { return q.failed[a.key] - q.failed[b.key] })
 		}
 		s.futile++
