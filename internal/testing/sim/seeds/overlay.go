@@ -42,6 +42,8 @@ var edits = []struct{ file, find, with string }{
 	{"runtime/proc.go", "if pp.schedtick%61 == 0 && !sched.runq.empty() {",
 		"if gp := simNext(pp); gp != nil { return gp, false, false }; $0"},
 	{"runtime/proc.go", "func handoffp(pp *p) {", "$0 if sim.n > 0 { startm(pp, false, false); return };"},
+	// This one only saves time: page faults are slow on virtual machines.
+	{"runtime/mem_linux.go", "if debug.disablethp != 0 {", "madvise(v, n, _MADV_HUGEPAGE); $0"},
 	// Maps do not hash addresses.
 	{mapsDir + "map.go", "PutSlot(typ *abi.MapType, key unsafe.Pointer) unsafe.Pointer {", "$0 simNumber(typ, key);"},
 	{mapsDir + "runtime.go", "runtime_mapassign(typ *abi.MapType, m *Map, key unsafe.Pointer) unsafe.Pointer {",
