@@ -56,7 +56,7 @@ func TestWake(t *testing.T) {
 	}
 }
 
-// While a registry refuses all keys, one of them is tried after each pause. A key that it refuses for ever does not
+// While a registry refuses all keys, one of them is tried after each pause. A key that it refuses forever does not
 // keep the others waiting, and neither do those that take long.
 func TestRegistry_SharedPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -82,6 +82,30 @@ func TestRegistry_SharedPause(t *testing.T) {
 		}
 		if time.Sleep(3 * pause); begun.Load() != keys-1 {
 			t.Errorf("%d keys have begun", begun.Load())
+		}
+	})
+}
+
+// An urgent key has its own backoff. Its refusals must not extend the pause of the others.
+func TestRegistry_PauseIsNotExtended(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const pause = 30 * time.Second
+		q := NewQueue()
+		defer q.Stop()
+		var attempts atomic.Int64
+		go q.Serve(t.Context(), Workers, func(k Key) {
+			r := Result{Wait: Registry, Reopens: time.Now().Add(pause), Failed: true}
+			if k.Repository == "urgent" {
+				r.After = 7 * time.Second
+			} else {
+				attempts.Add(1)
+			}
+			q.Finish(k, r)
+		})
+		q.Add(Key{Repository: "plain"})
+		q.Add(Key{Repository: "urgent"})
+		if time.Sleep(3 * pause); attempts.Load() < 2 {
+			t.Error("the other key was not tried again")
 		}
 	})
 }
