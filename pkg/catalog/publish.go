@@ -16,6 +16,9 @@ import (
 // maxHistory is the number of earlier digests in a record.
 const maxHistory = 10
 
+// HistoryFull reports whether a tag may have had more digests than its record lists.
+func HistoryFull(rec *catalogv1.Record) bool { return len(rec.GetHistory()) >= maxHistory }
+
 // sumSize is the length of a sum in bytes.
 const sumSize = 16
 

@@ -47,6 +47,8 @@ type Input struct {
 	IntentRevision uint64
 	// Theirs is the catalog's record, which may be a tombstone. It is nil if the ref is not in the catalog.
 	Theirs *catalogv1.Record
+	// HistoryFull means that Theirs is a deletion, and that its history may have dropped digests.
+	HistoryFull bool
 	// Own means that Theirs was published by this site, or by one whose registry shares its storage, so this
 	// registry had that content. It then replaces an older base, because the response to the publish may have
 	// been lost.
@@ -199,6 +201,7 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  HQ, O published, O after the tombstone             like a push
 //	  O published                                        remove
 //	  HQ, else                                           like a push
+//	  below, B ?, the history is full                    remove, report or accept, according to drift.changed
 //	  below, else                                        foreign    it was never in the catalog
 //	  like a push: publish if publishable, not existing and not distrusted, else foreign
 //
@@ -313,6 +316,8 @@ func mergeTombstone(in Input) Verdict {
 		return verdict(Remove, "deleted at headquarters")
 	case in.Distrusted && shown:
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
+	case in.Place == Below && !shown && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
+		return drift(in.Drift.Changed, Remove, "deleted at headquarters")
 	case in.Place == Below && !shown:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
 	case in.Place == Below && obeyed:

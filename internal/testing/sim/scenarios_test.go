@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -13,10 +14,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // scenario runs a fixed script with the checks of the simulation.
@@ -431,6 +433,25 @@ func TestBusyTagDuringALossOfData(t *testing.T) {
 			losers, err := s.losers(f)
 			return errors.Join(err, unless(slices.Equal(losers, []string{old}), "the losers are %v", losers))
 		})
+		s.converge()
+	})
+}
+
+// TestBusyTagIsDeletedDuringALossOfData: the same happens to a city, and the tag is deleted meanwhile.
+func TestBusyTagIsDeletedDuringALossOfData(t *testing.T) {
+	scenario(t, func(s *sim) {
+		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1}).sites[0]
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest")
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		city.crash(true)
+		s.must(os.RemoveAll(city.dataDir()))
+		for range rememberedImages + 1 {
+			s.publish(r, f, s.newImage(r, f, 1<<10))
+		}
+		s.unpublish(f, f.name)
+		city.boot()
 		s.converge()
 	})
 }

@@ -24,6 +24,10 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		PushedAt: pushed, TheirsSeen: h.Refs.SeenAt(rec), ClockBound: causes.MaxClockDifference,
 		Own: rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
 	}
+	if rec.GetDeleted() && catalog.HistoryFull(rec) {
+		stored, _ := snap.Get(ref) // a release that has not reached this group, or was rolled back, only looks deleted
+		in.HistoryFull = catalog.Tombstone(stored) && desired.ChangedBy(stored) == ""
+	}
 	if h.Config.Headquarters() {
 		in.Place = reconcile.Headquarters
 		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
