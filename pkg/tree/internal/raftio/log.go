@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 )
 
 // raftLogger writes raft's log lines to slog. Raft's info lines become debug: operators read about roots, not
@@ -62,11 +63,24 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 		return
 	}
 	for i, a := range args {
-		if f, ok := a.(hclog.Format); ok && len(f) > 0 {
-			args[i] = f[1:]
+		switch a := a.(type) {
+		case hclog.Format:
+			args[i] = a[min(1, len(a)):]
+		case *raft.ServerID:
+			args[i] = pointee(a)
+		case *raft.ServerAddress:
+			args[i] = pointee(a)
 		}
 	}
 	l.log.Log(context.Background(), to, msg, args...)
+}
+
+// pointee returns what p points to, or "" for nil. The log would otherwise show an address in memory.
+func pointee[T ~string](p *T) string {
+	if p == nil {
+		return ""
+	}
+	return string(*p)
 }
 
 func (l *raftLogger) Trace(msg string, args ...any) {}

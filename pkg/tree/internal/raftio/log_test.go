@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // While a member is down, raft logs the same warning several times a second. Operators must see it, and other
@@ -31,5 +33,16 @@ func TestRaftLogger_WarnsOnceAMinute(t *testing.T) {
 		if got := s.allow("x", at.Add(c.after)); got != c.want {
 			t.Errorf("after %v: %v", c.after, got)
 		}
+	}
+}
+
+// Raft logs the target of a transfer of leadership as pointers, which are nil if it chooses the target itself.
+func TestRaftLogger_ShowsNoPointers(t *testing.T) {
+	var out bytes.Buffer
+	l := NewLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
+	l.Debug("transfer", "id", new(raft.ServerID("hq-a")), "address", new(raft.ServerAddress("hq-a:7401")))
+	l.Debug("transfer", "id", (*raft.ServerID)(nil))
+	if got := out.String(); !strings.Contains(got, "raft.id=hq-a raft.address=hq-a:7401\n") || strings.Contains(got, "0x") {
+		t.Error(got)
 	}
 }
