@@ -10,8 +10,8 @@ import (
 // that rollout although it leaves no release.
 const rollbackArrival = 10 * time.Minute
 
-// checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that a rollout moves never waits, and neither
-// does one that only gets referrers.
+// checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
+// neither does one that a rollout moves to another image.
 func (d *delivery) checkOrder() error {
 	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
 	if !d.inOrder || d.observed == digest {

@@ -51,7 +51,7 @@ func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 		r.After += k.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && f.Attempts > maxLimited {
-		f.For = queue.Recovery
+		f.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
 	}
 	if !errors.Is(err, causes.ErrChanged) || f.Attempts >= ChangedFailed {
 		k.Failed(key, f, pause)

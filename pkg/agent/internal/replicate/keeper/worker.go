@@ -16,8 +16,7 @@ import (
 
 // Work takes keys from the queue until ctx ends. The site must have its catalog.
 func (k *Keeper) Work(ctx context.Context) {
-	k.Queue.Prioritize(k.priority)
-	k.Queue.Serve(ctx, queue.Workers, func(key queue.Key) { k.Queue.Finish(key, k.attempt(ctx, key)) })
+	k.Queue.ServeByPriority(ctx, queue.Workers, k.priority, func(key queue.Key) { k.Queue.Finish(key, k.attempt(ctx, key)) })
 }
 
 // attempt does what is due for a key, and reports the outcome.

@@ -18,7 +18,8 @@ func (q *Queue) Full() bool {
 }
 
 // Admits reports whether a backlog may add the keys of another repository. Keys that fail, or that wait for a
-// rollout, must not delay the rest. So a queue that is full because of them admits one repository a second.
+// rollout, must not delay the rest. So a queue that is full because of them admits one repository a second. Keys
+// that wait for the registry, the link or a thaw do delay the rest, which would only wait for the same.
 func (q *Queue) Admits() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

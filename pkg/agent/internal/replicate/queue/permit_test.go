@@ -23,12 +23,16 @@ func numbered(i int) Key { return Key{Repository: "app", Tag: strconv.Itoa(i)} }
 func TestQueue_PrioritiesHaveTheirOwnWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q, raised := NewQueue(), numbered(-1)
-		q.Prioritize(func(k Key) transferv1.Priority {
+		priority := func(k Key) transferv1.Priority {
 			if strings.HasPrefix(k.Tag, "fix") || k == raised {
 				return push
 			}
 			return backlog
-		})
+		}
+		take := func(t *testing.T, q *Queue) Key {
+			k, _ := q.next(t.Context(), priority)
+			return k
+		}
 		for i := range 20_000 {
 			q.Add(numbered(i))
 		}

@@ -52,7 +52,6 @@ type Queue struct {
 	active   map[Key]entry
 	again    map[Key]Cause
 	unranked map[Key]bool // prompted keys whose priority is not known yet
-	priority func(Key) transferv1.Priority
 	waits    map[Key]*waiter
 	waiters  map[Event]map[Key]*waiter // waits, by each single event
 	failed   map[Key]int
@@ -71,13 +70,6 @@ func NewQueue() *Queue {
 		queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{}, unranked: map[Key]bool{},
 		waits: map[Key]*waiter{}, waiters: map[Event]map[Key]*waiter{}, failed: map[Key]int{},
 	}
-}
-
-// Prioritize sets the function that gives prompted keys their priority. It is called without any lock.
-func (q *Queue) Prioritize(priority func(Key) transferv1.Priority) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.priority = priority
 }
 
 // Add adds k. It ends any wait.
@@ -165,22 +157,29 @@ func (q *Queue) signal() {
 // Serve calls handle for each key, in a goroutine of its own and for up to limit keys of a priority at once. An empty
 // queue thus costs no goroutines. handle must call Finish. Serve returns when ctx and all calls have ended.
 func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
+	q.ServeByPriority(ctx, limit, nil, handle)
+}
+
+// ServeByPriority is Serve with a function that gives prompted keys their priority. That is called without any lock.
+func (q *Queue) ServeByPriority(ctx context.Context, limit int, priority func(Key) transferv1.Priority, handle func(Key)) {
 	q.mu.Lock()
 	q.lanes.workers = limit
 	q.mu.Unlock()
 	var running sync.WaitGroup
 	defer running.Wait()
 	for ctx.Err() == nil {
-		if k, ok := q.Next(ctx); ok {
+		if k, ok := q.next(ctx, priority); ok {
 			running.Go(func() { handle(k) })
 		}
 	}
 }
 
 // Next waits for a key, which the caller then has. Finish must follow.
-func (q *Queue) Next(ctx context.Context) (Key, bool) {
+func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil) }
+
+func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority) (Key, bool) {
 	for {
-		q.rank()
+		q.rank(priority)
 		q.mu.Lock()
 		e, ok := q.lanes.take()
 		if ok {
@@ -203,9 +202,9 @@ func (q *Queue) Next(ctx context.Context) (Key, bool) {
 }
 
 // rank moves newly prompted keys to the lane of their priority. Add can't do that, since its callers hold locks.
-func (q *Queue) rank() {
+func (q *Queue) rank(priority func(Key) transferv1.Priority) {
 	q.mu.Lock()
-	keys, priority := slices.Collect(maps.Keys(q.unranked)), q.priority
+	keys := slices.Collect(maps.Keys(q.unranked))
 	if len(keys) > 0 {
 		q.unranked = map[Key]bool{}
 	}
