@@ -2,11 +2,14 @@ package agent
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 // A site that was away, and one that was wiped, put the tags oldest first, although the newer images are smaller. A
@@ -87,7 +90,7 @@ func TestTagsArePutOldestFirst(t *testing.T) {
 }
 
 // While a backlog arrives that two fixes have overtaken, the newer fix stays Harbor's most recently pushed image. In the end
-// all are in the order of headquarters, also after a restart in between.
+// all are in the order of headquarters, also after a restart and a failed deletion of a date tag.
 func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"},
@@ -97,7 +100,7 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 		link.Shape(16<<10, time.Millisecond)
 		var put sync.Map // as Harbor dates tags: in whole seconds, and one that shows its digest already does not move
 		gd.faulty.OnMove(func(ref, digest string) {
-			if put.Store(ref, time.Now().Unix()); digest == "" && ref != "app/web:1.3" && !strings.Contains(ref, "fanout") {
+			if put.Store(ref, time.Now().Unix()); digest == "" && ref != "app/web:1.4" && !strings.Contains(ref, "fanout") {
 				t.Errorf("%s has vanished", ref)
 			}
 		})
@@ -114,22 +117,28 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 		push := func(size int) { images = append(images, hq.push(ref(len(images)), image(size, 1))) }
 
 		link.Cut()
-		for _, size := range []int{100 << 10, 300 << 10, 900 << 10} {
+		for _, size := range []int{100 << 10, 300 << 10, 400 << 10, 900 << 10} {
 			push(size)
 		}
 		time.Sleep(time.Minute)
 		link.Heal()
-		hq.where(ref(2), "gd-a", inState("delivering"))
+		hq.where(ref(3), "gd-a", inState("delivering"))
 		push(1 << 10)
 		push(1 << 10)
-		gd.shows(ref(4), images[4])
-		for n := range 2 {
+		gd.shows(ref(5), images[5])
+		for n := range 3 {
+			if n == 2 { // the fix has its second date tag by now
+				second := func(r *http.Request) bool {
+					return harbortest.On(http.MethodDelete, "/tags/fanout-hold")(r) && strings.HasSuffix(r.URL.Path, "2")
+				}
+				gd.faulty.AddFault(harbortest.Fault{Match: second, Times: 1, Status: http.StatusTooManyRequests})
+			}
 			gd.shows(ref(n), images[n])
-			if time.Sleep(2 * time.Second); dateOf(images[4]) <= dateOf(images[n]) {
+			if time.Sleep(8 * time.Second); dateOf(images[5]) <= dateOf(images[n]) {
 				t.Errorf("after %s the fix is not the most recently pushed image", ref(n))
 			}
 		}
-		gd.takes(ref(2), images[2], func() {})
+		gd.takes(ref(3), images[3], func() {})
 		gd.kill()
 		gd.start()
 		time.Sleep(time.Minute)
@@ -141,7 +150,7 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 			}
 		}
 
-		hq.unpublish(ref(3))
-		until(t, "no tag keeps the deleted release", func() bool { return dateOf(images[3]) == 0 })
+		hq.unpublish(ref(4))
+		until(t, "no tag keeps the deleted release", func() bool { return dateOf(images[4]) == 0 })
 	})
 }

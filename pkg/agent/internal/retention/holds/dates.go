@@ -189,7 +189,7 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 	return dateStep, d.save(repo, o)
 }
 
-// redate makes an image the most recently pushed one, if a ref still shows it. It never loses its date in between.
+// redate makes an image the most recently pushed one, if a ref still shows it. It keeps a date tag in between.
 func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) error {
 	if shown, err := d.Registry.Observe(ctx, ref); err != nil || shown != digest {
 		return err
@@ -200,6 +200,10 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 		return err
 	} else if shown != "" {
 		next, last = last, next
+		// After an attempt that ended between its put and its deletion, this one exists too, and would keep its old time.
+		if err := d.Registry.DeleteTag(ctx, repo, next); err != nil && !errors.Is(err, registry.ErrNotFound) {
+			return err
+		}
 	}
 	m, err := d.Content.ReadManifest(ctx, repo, digest)
 	if err == nil {
