@@ -38,8 +38,12 @@ func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
 func (t *Table) NoteShortage(project string, s Shortage) {
 	t.apply(s.Ref, amend, func(p *treev1.PendingRef) {
 		p.Refused, s.at = true, time.Now()
-		if !t.shortages[project].blocks(s.Ref, s.Bytes) {
-			t.shortages[project] = s
+		was := t.shortages[project]
+		if was.blocks(s.Ref, s.Bytes) {
+			return
+		}
+		if t.shortages[project] = s; was.Err != nil && s.Bytes > was.Bytes { // a ref that waits may now need the least
+			t.deps.Queue.Wake(queue.Space)
 		}
 	})
 }
