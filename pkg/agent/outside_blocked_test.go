@@ -69,6 +69,7 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 		"quota":     {Match: commit, Status: 403, Code: "DENIED", Message: "it will exceed the configured upper limit"},
 		"full":      {Match: commit, Status: 500, Code: "UNKNOWN", Message: "no space left on device"},
 		"read-only": {Match: harbortest.On(http.MethodPost, "/v2/"), Status: 403, Code: "DENIED", Message: "The system is in read only mode."},
+		"storage":   {Match: commit, Status: 503, Code: "UNAVAILABLE", Message: "the storage does not answer"},
 		"down":      {Match: harbortest.On("", "/v2/"), Status: 503, Code: "UNAVAILABLE", Message: "in maintenance"},
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
@@ -89,7 +90,10 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 			before := link.Forward.Bytes()
 			attempts.Store(0)
 			time.Sleep(5 * time.Minute)
-			const probes = 42 // every second pause lasts at least 15 seconds
+			probes := int64(42)    // every second pause lasts at least 15 seconds
+			if name == "storage" { // it may fail in one repository only, so each ref keeps its own backoff
+				probes = 4 * images
+			}
 			if n := link.Forward.Bytes() - before; n > chatter || attempts.Load() > probes {
 				t.Errorf("five minutes cost %d bytes and %d attempts", n, attempts.Load())
 			}

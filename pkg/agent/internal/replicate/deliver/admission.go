@@ -36,16 +36,16 @@ func (d *delivery) project() string {
 	return project
 }
 
-// checkWritable returns the refusal of a registry that is still read-only. It asks with a blob that needs no link.
+// checkWritable returns the refusal of a registry that still accepts no upload. It asks with a blob that needs no link.
 func (d *delivery) checkWritable(ctx context.Context) error {
-	if !d.site.readOnly.Load() {
+	if !d.site.unwritable.Load() {
 		return nil
 	}
 	_, err := d.site.Registry.PushBlob(ctx, d.repo, registry.DigestOf([]byte(local.EmptyLayer)), local.InMemory(local.EmptyLayer))
-	if errors.Is(err, registry.ErrReadOnly) {
+	if local.IsTemporary(err) {
 		return err
 	}
-	d.site.readOnly.Store(false)
+	d.site.unwritable.Store(false)
 	return nil
 }
 
@@ -69,17 +69,19 @@ func (d *delivery) checkSpace(bytes int64) error {
 	return s
 }
 
-// noteRefusal notes whether an error means that the registry is read-only, or has no space for some bytes.
+// noteRefusal notes whether an error means that the registry accepts no upload, or has no space for some bytes.
 func (d *delivery) noteRefusal(bytes int64, err error) {
 	dr, s := d.site, refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
-		dr.readOnly.Store(true)
+		dr.unwritable.Store(true)
 	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
 	case errors.Is(err, registry.ErrQuota):
 		dr.Refs.NoteShortage(d.project(), s)
 	case errors.Is(err, registry.ErrDiskFull),
 		errors.As(local.WithFreeSpace(dr.Env, dr.Config.Registry, err), new(*causes.DiskFullError)):
 		dr.Refs.NoteShortage("", s)
+	case errors.Is(err, registry.ErrUnavailable): // its storage may be down although it answers
+		dr.unwritable.Store(true)
 	}
 }

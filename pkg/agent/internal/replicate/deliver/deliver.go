@@ -52,8 +52,8 @@ type Deliverer struct {
 	Tracer telemetry.Tracer
 	Logger *slog.Logger
 
-	sets     moveSets
-	readOnly atomic.Bool // the registry has said so last
+	sets       moveSets
+	unwritable atomic.Bool // the last upload found the registry read-only or down
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the
