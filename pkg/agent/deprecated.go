@@ -68,7 +68,7 @@ func (p *releasedProgress) Touch()                                   { wait.Noti
 func (p *releasedProgress) Want(ref catalog.Ref, revision uint64)    { p.refs.Want(ref, revision) }
 func (p *releasedProgress) Seen(revision uint64, s *catalogv1.Scope) { p.refs.Reach(revision, s) }
 func (p *releasedProgress) Reached() uint64                          { return p.refs.Reached() }
-func (p *releasedProgress) Covers() *catalogv1.Scope                 { return p.refs.Covers() }
+func (p *releasedProgress) Covers() *catalogv1.Scope                 { return p.refs.Covered().GetReceived() }
 func (p *releasedProgress) Get(ref catalog.Ref) *treev1.PendingRef   { return p.refs.Pending(ref) }
 
 func (p *releasedProgress) Snapshot() (map[string]*treev1.PendingRef, uint64) {

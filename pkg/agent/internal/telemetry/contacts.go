@@ -12,7 +12,6 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -133,17 +132,8 @@ func (r *contactReporter) attachedGroups(view tree.HealthView) (out []attachedGr
 	return out
 }
 
-// Node is this site's member of its group. *tree.Node implements it.
-type Node interface {
-	WatchRoster() (changed <-chan struct{}, stop func())
-	RootContext(context.Context) (term context.Context, isRoot bool)
-	Term() uint64
-	IsRoot() bool
-	Health(refs ...catalog.Ref) tree.HealthView
-}
-
 // ReportContacts reports elections of this agent, and its contacts while it is the root, until ctx ends.
-func (e *Events) ReportContacts(ctx context.Context, node Node, group string) {
+func (e *Events) ReportContacts(ctx context.Context, node *tree.Node, group string) {
 	changed, stop := node.WatchRoster()
 	defer stop()
 	var term uint64

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -19,14 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/store"
 )
-
-// Sites are the other sites. *source.Sites implements it.
-type Sites interface {
-	ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error)
-	FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error)
-}
 
 // Auditor compares this site's registry with the catalog, down to the bytes, and repairs it.
 type Auditor struct {
@@ -39,7 +31,7 @@ type Auditor struct {
 	Refs     *refs.Table
 	Content  *source.Local
 	// Sites has what the registry has lost.
-	Sites Sites
+	Sites *source.Sites
 	// HoldContent makes the registry hold the content of a record.
 	HoldContent func(context.Context, *catalogv1.Record) error
 	// Failures returns how often work on a key has failed in a row.

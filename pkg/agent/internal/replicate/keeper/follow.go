@@ -235,8 +235,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 	ref, wanted := catalog.RefOf(record), f.Desired.Project(record)
 	st, err := f.Refs.Stored(ref)
-	delivered := st.Known && st.In(snap).BaseRevision == wanted.GetRevision() && st.Intent == "" &&
-		f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
+	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
 	switch {
 	case catalog.Optional(record):
 		f.Refs.Unkeep(ref)

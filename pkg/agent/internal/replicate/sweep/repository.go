@@ -295,8 +295,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		return err
 	case !rec.GetDeleted() && (err != nil || !st.Known):
 		return err // the group keeps newer tags, and this one was never here
-	case rec.GetDeleted() && st.Known && st.Base == "" && st.Intent == "" &&
-		st.In(s.Desired.Catalog()).BaseRevision == rec.GetRevision():
+	case rec.GetDeleted() && st.Base == "" && st.HasApplied(s.Desired.Catalog(), rec):
 		return nil // this site has removed it
 	}
 	s.at.found = true

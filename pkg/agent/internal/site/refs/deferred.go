@@ -83,13 +83,6 @@ func (t *Table) HasDeferred() bool {
 	return len(t.deferred.order) > 0
 }
 
-// Deferred returns which revisions after Reached are delivered or pending all the same; nil: nothing is deferred.
-func (t *Table) Deferred() *treev1.Deferred {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.beyond
-}
-
 // Covered returns the part of this site's report that says which records are either delivered or pending.
 func (t *Table) Covered() *treev1.SiteHealth {
 	t.mu.Lock()

@@ -201,12 +201,5 @@ func (t *Table) Reached() uint64 {
 	return t.revision
 }
 
-// Covers returns the part of the group's subscription that Reached covers; nil: all of it.
-func (t *Table) Covers() *catalogv1.Scope {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.received
-}
-
 // Pending returns the report of a ref, or nil if it is synced. The result never changes.
 func (t *Table) Pending(ref catalog.Ref) *treev1.PendingRef { return t.get(ref).pending }

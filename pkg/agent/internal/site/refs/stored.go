@@ -30,6 +30,11 @@ func (st Stored) IsOwn(shows string) bool {
 	return shows == st.Base || st.Intent != "" && shows == st.Intent
 }
 
+// HasApplied reports whether the last thing that this site did with the tag was to carry out a record.
+func (st Stored) HasApplied(snap *catalog.Snapshot, wanted *catalogv1.Record) bool {
+	return st.Known && st.Intent == "" && st.In(snap).BaseRevision == wanted.GetRevision()
+}
+
 // maxEarlier is how many releases of a tag can be rolled back.
 const maxEarlier = 3
 

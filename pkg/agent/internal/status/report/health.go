@@ -107,7 +107,7 @@ func (r *Health) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, received, deferred := r.starting(), r.Sweeper.Comparing(), r.Refs.Covers(), r.Refs.Deferred()
+		starting, comparing, covered := r.starting(), r.Sweeper.Comparing(), r.Refs.Covered()
 		pending, revision := r.changes()
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
@@ -119,8 +119,8 @@ func (r *Health) Run(ctx context.Context) {
 			changed = true
 		})
 		health := r.Describe(&r.tally, revision, starting)
-		health.Rate, health.Deferred = rate, deferred
-		if health.Received = received; states.OfSite(health) == states.Synced && r.Node.ExpectsMore(received) {
+		health.Rate, health.Deferred = rate, covered.GetDeferred()
+		if health.Received = covered.GetReceived(); states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
 			health.State, health.Reason = string(states.Behind), "the group subscribes to more repositories, and has not "+
 				"received all their records yet"
 		}
