@@ -106,6 +106,7 @@ func (bearer) RequireTransportSecurity() bool { return true }
 // gridTree is a province whose agent is asked by everybody, and its headquarters.
 type gridTree struct {
 	t      *testing.T
+	ca     string // directory of the authority
 	issue  func(args ...string) string
 	issuer *logintest.Issuer // where people log in at the province
 	hq, gd *site
@@ -115,7 +116,8 @@ type gridTree struct {
 const gridSecret = "Bearer of-the-registry"
 
 func newGridTree(t *testing.T) *gridTree {
-	g := &gridTree{t: t, issue: authority(t), issuer: logintest.New(t)}
+	ca := filepath.Join(t.TempDir(), "ca")
+	g := &gridTree{t: t, ca: ca, issue: authorityIn(t, ca), issuer: logintest.New(t)}
 	site := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(g.issue("--group", group, "--site", name))}
 	}
@@ -197,14 +199,17 @@ func (c caller) connects(ctx context.Context) bool {
 // callers returns everybody who calls the province.
 func (g *gridTree) callers() []caller {
 	g.t.Helper()
-	ended := certificate(g.t, g.issue("--user", "admin", "--ttl", "1s"))
+	ended := g.t.TempDir() // fanoutctl does not issue a certificate that has ended
+	if err := identity.Issue(g.ca, identity.ID{User: "admin"}, identity.IssueOptions{TTL: time.Nanosecond, OutDir: ended}); err != nil {
+		g.t.Fatal(err)
+	}
 	var all []caller
 	add := func(name string, conn *grpc.ClientConn) { all = append(all, caller{name, conn}) }
 	with := func(name string, cert *tls.Certificate) { add(name, dialAs(g.t, g.gd.fabric, cert)) }
 	issued := func(name string, args ...string) { with(name, certificate(g.t, g.issue(args...))) }
 	with("nobody", nil)
 	add("joining", dialWith(g.t, g.gd.fabric, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{join.Protocol}}))
-	with("ended", ended)
+	with("ended", certificate(g.t, ended))
 	with("foreign", certificate(g.t, authority(g.t)("--user", "admin")))
 	issued("revoked", "--user", "revoked")
 	issued("lost-site", "--group", "hq/gd", "--site", "lost")
@@ -229,14 +234,11 @@ func (g *gridTree) callers() []caller {
 			g.t.Fatalf("revoke %v: exit %d: %s", args, code, out)
 		}
 	}
-	eventually(g.t, "two certificates are revoked and one has ended", func() error {
+	eventually(g.t, "two certificates are revoked", func() error {
 		for _, c := range revoked {
 			if c.connects(g.t.Context()) {
 				return fmt.Errorf("%s is answered", c.name)
 			}
-		}
-		if time.Now().Before(ended.Leaf.NotAfter) {
-			return errors.New("one is still valid")
 		}
 		return nil
 	})

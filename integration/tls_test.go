@@ -20,7 +20,12 @@ import (
 // a site's certificate.
 func authority(t testing.TB) (issue func(args ...string) string) {
 	t.Helper()
-	ca := filepath.Join(t.TempDir(), "ca")
+	return authorityIn(t, filepath.Join(t.TempDir(), "ca"))
+}
+
+// authorityIn is authority in a given directory.
+func authorityIn(t testing.TB, ca string) (issue func(args ...string) string) {
+	t.Helper()
 	ctl := func(args ...string) {
 		t.Helper()
 		if out, err := exec.Command(filepath.Join(binaries, "fanoutctl"), args...).CombinedOutput(); err != nil {
