@@ -54,7 +54,8 @@ func TestGoInstall_Long(t *testing.T) {
 	bin, cache := t.TempDir(), run("go", "env", "GOMODCACHE")
 	env = []string{
 		"GOPROXY=file://" + proxy + ",file://" + filepath.Join(cache, "cache", "download"), "GOSUMDB=off", "GONOPROXY=none", "GOWORK=off", "GOBIN=" + bin,
-		"GOMODCACHE=" + t.TempDir(), "GOFLAGS=-trimpath -modcacherw", // so that what was built before is used, and the cache can be removed
+		"GOMODCACHE=" + t.TempDir(), "GOFLAGS=-trimpath -modcacherw", // so that the module cache can be removed
+		"CGO_ENABLED=0", // with -trimpath, as for the packages, so Go's cache has the libraries
 	}
 	for _, command := range []string{"fanoutd", "fanoutctl"} {
 		run("go", "install", module+"/cmd/"+command+"@latest")

@@ -10,8 +10,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
+
+// building is held while an earlier release is built, so that parallel tests build it once.
+var building sync.Mutex
 
 // released builds the programs of an earlier commit from the git history, and returns their directory. They
 // are built once and kept in the user's cache directory. If the history lacks the commit, the test is
@@ -27,6 +31,8 @@ func released(t testing.TB, commit string) (dir string) {
 		t.Skipf("no directory to keep the earlier release in: %v", err)
 	}
 	dir = filepath.Join(cache, "fanout-test", commit)
+	building.Lock()
+	defer building.Unlock()
 	if _, err := os.Stat(dir); err == nil {
 		return dir
 	}
@@ -46,7 +52,7 @@ func released(t testing.TB, commit string) (dir string) {
 		t.Helper()
 		cmd := exec.Command(name, args...)
 		var errs bytes.Buffer
-		cmd.Stdin, cmd.Stderr = bytes.NewReader(in), &errs
+		cmd.Stdin, cmd.Stderr, cmd.Env = bytes.NewReader(in), &errs, append(os.Environ(), "CGO_ENABLED=0")
 		out, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("building commit %s: %s: %v: %s", commit, name, err, errs.Bytes())
@@ -55,7 +61,9 @@ func released(t testing.TB, commit string) (dir string) {
 	}
 	top := strings.TrimSpace(string(run(nil, "git", "rev-parse", "--show-toplevel")))
 	run(run(nil, "git", "-C", top, "archive", commit), "tar", "-x", "-C", source)
-	run(nil, "go", "-C", source, "build", "-buildvcs=false", "-o", bin+string(filepath.Separator), "./cmd/...")
+	// Libraries are compiled as for the packages, so Go's cache has them. The rest takes longer to optimize than to run.
+	run(nil, "go", "-C", source, "build", "-trimpath", "-buildvcs=false", "-gcflags=./...=-N -l -dwarf=false", "-ldflags=-w",
+		"-o", bin+string(filepath.Separator), "./cmd/...")
 	if err := os.Rename(bin, dir); err != nil {
 		if _, there := os.Stat(dir); there != nil { // otherwise another run was faster
 			t.Fatal(err)

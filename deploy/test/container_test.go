@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 	dir, err := os.MkdirTemp("", "fanout-deploy-")
 	if err == nil {
 		programs = dir
-		cmd := exec.Command("go", "build", "-o", dir, "./cmd/...")
+		cmd := exec.Command("go", "build", "-trimpath", "-o", dir, "./cmd/...")
 		cmd.Dir, cmd.Env = filepath.Join("..", ".."), append(os.Environ(), "CGO_ENABLED=0") // as in the image
 		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
 		err = cmd.Run()
