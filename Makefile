@@ -29,7 +29,7 @@ test: ## run the tests, without what only test-long runs
 
 .PHONY: test-race
 test-race: ## run the tests of agents in memory under the race detector
-	GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
+	CGO_ENABLED=1 GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
