@@ -217,7 +217,7 @@ func (m mutant) overlay(root, dir string) (string, error) {
 
 // test runs the mutant's test. Tests that build binaries pass the overlay on through GOFLAGS.
 func test(m mutant, overlay string) ([]byte, error) {
-	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-count=1", "-timeout", "10m")
+	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-count=1", "-vet=off", "-timeout", "10m")
 	cmd.Env = os.Environ()
 	if overlay != "" {
 		cmd.Env = append(cmd.Env, "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)
