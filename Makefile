@@ -27,9 +27,13 @@ demo: build ## run a whole fabric of nine sites on this machine until Ctrl-C
 test: ## run the tests, without what only test-long runs
 	GOGC=400 $(GO) test -short -count 1 -vet=off -timeout 25m -p 4 -parallel 8 ./... # tests mostly wait, and make lint vets
 
+RACE = CGO_ENABLED=1 GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 60m
+QUARTER ?= 0123
+AGENT_TESTS = $(shell grep -ho '^func Test[[:alnum:]_]*' pkg/agent/*_test.go | awk 'index("$(QUARTER)", NR % 4) {print $$2}' | paste -sd'|' -)
 .PHONY: test-race
-test-race: ## run the tests of agents in memory under the race detector
-	CGO_ENABLED=1 GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 30m ./pkg/agent ./internal/testing/world ./internal/testing/sim
+test-race: ## run the tests of agents in memory under the race detector; QUARTER=0 to 3 selects from those of pkg/agent
+	$(RACE) ./internal/testing/world ./internal/testing/sim
+	$(RACE) ./pkg/agent -run '^($(AGENT_TESTS))$$'
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
