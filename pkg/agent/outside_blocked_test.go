@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -70,6 +71,7 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 		"full":      {Match: commit, Status: 500, Code: "UNKNOWN", Message: "no space left on device"},
 		"read-only": {Match: harbortest.On(http.MethodPost, "/v2/"), Status: 403, Code: "DENIED", Message: "The system is in read only mode."},
 		"storage":   {Match: commit, Status: 503, Code: "UNAVAILABLE", Message: "the storage does not answer"},
+		"proxy":     {Match: commit, Status: 504},
 		"down":      {Match: harbortest.On("", "/v2/"), Status: 503, Code: "UNAVAILABLE", Message: "in maintenance"},
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
@@ -90,8 +92,8 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 			before := link.Forward.Bytes()
 			attempts.Store(0)
 			time.Sleep(5 * time.Minute)
-			probes := int64(42)    // every second pause lasts at least 15 seconds
-			if name == "storage" { // it may fail in one repository only, so each ref keeps its own backoff
+			probes := int64(42)                       // every second pause lasts at least 15 seconds
+			if name == "storage" || name == "proxy" { // it may fail in one repository only, so each ref keeps its own backoff
 				probes = 4 * images
 			}
 			if n := link.Forward.Bytes() - before; n > chatter || attempts.Load() > probes {
@@ -105,4 +107,23 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A registry that finishes each upload after its proxy has answered 504 is not blocked.
+func TestUploadsFinishAfterTheProxyHasGivenUp(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		const passed = "X-Passed-The-Proxy"
+		commit := harbortest.On(http.MethodPut, "/blobs/uploads/")
+		gd.faulty.AddFault(harbortest.Fault{Status: http.StatusGatewayTimeout, Match: func(r *http.Request) bool {
+			if !commit(r) || r.Header.Get(passed) != "" {
+				return false
+			}
+			r.Header.Set(passed, "yes")
+			gd.faulty.ServeHTTP(httptest.NewRecorder(), r)
+			return true
+		}})
+		gd.shows("app/web:1", hq.push("app/web:1", image(1<<10, 3)))
+	})
 }

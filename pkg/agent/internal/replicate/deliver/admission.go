@@ -3,6 +3,7 @@ package deliver
 import (
 	"context"
 	"errors"
+	"net/http"
 	"strings"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -41,7 +42,14 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 	if !d.site.unwritable.Load() {
 		return nil
 	}
-	_, err := d.site.Registry.PushBlob(ctx, d.repo, registry.DigestOf([]byte(local.EmptyLayer)), local.InMemory(local.EmptyLayer))
+	digest := registry.DigestOf([]byte(local.EmptyLayer))
+	_, err := d.site.Registry.PushBlob(ctx, d.repo, digest, local.InMemory(local.EmptyLayer))
+	// A registry may finish an upload after its proxy has stopped waiting.
+	if e, ok := errors.AsType[*registry.Error](err); ok && e.Status == http.StatusGatewayTimeout {
+		if _, missing := d.site.Registry.StatBlob(ctx, d.repo, digest); missing == nil {
+			err = nil
+		}
+	}
 	if local.IsTemporary(err) {
 		return err
 	}
