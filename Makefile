@@ -41,8 +41,8 @@ LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
 	$(GO) test -run '_Long$$' -count 1 -vet=off -timeout 60m -parallel 4 $(LONG_PACKAGES)
-	$(GO) test -C deploy/test ./... # modules of their own, which compile Helm and Prometheus
-	$(GO) test -C deploy/prometheus ./...
+	$(GO) test -C deploy/test -vet=off ./... # modules of their own, which compile Helm and Prometheus
+	$(GO) test -C deploy/prometheus -vet=off ./...
 
 .PHONY: race
 race: ## run all tests under the race detector
